@@ -38,6 +38,7 @@ class Publisher:
     UncertainError, its messages may be stored, but never after those of a later call.
 
     After `timeout` seconds, a call raises UncertainError if it may be stored, and otherwise UnavailableError.
+    With a producer name, the messages of a call that ends early keep their numbers, and the next call sends them.
     """
 
     def __init__(self, core: _publish.Publisher) -> None:
@@ -60,7 +61,7 @@ class Publisher:
             call.left = True
             queue.leave(call)
             self._core.cluster.log()
-        return call.acks()
+        return call.acks(self._core.cluster)
 
     async def open(self, *, timeout: float | None = None) -> int:
         """Take over the producer now, and return the last number of earlier publishers.

@@ -43,7 +43,7 @@ class TableBuilder:
         columns = {
             "seq": _numbers(pa.int64(), (integers("q", c.body[c.seqs_at]) for c in frames)),
             "prev": _numbers(pa.int64(), (integers("q", c.body[c.prevs_at]) for c in frames)),
-            "time": _numbers(pa.timestamp("ns", "UTC"), (integers("q", c.body[c.times_at]) for c in frames)),
+            "time": _times(integers("q", c.body[c.times_at]) for c in frames),
             "topic": pa.array(list(chain.from_iterable(c.topics for c in frames)), pa.string()),
             "headers": _headers(frames),
             "payload": _binary((c.payload_sizes for c in frames), (memoryview(c.body)[c.payloads_at] for c in frames)),
@@ -57,6 +57,11 @@ class TableBuilder:
 def _numbers(kind: Any, parts: Iterable[Any]) -> Any:
     data = b"".join(parts)
     return _array(kind, len(data) // kind.byte_width, pa.py_buffer(data))
+
+
+def _times(nanoseconds: Iterable[Any]) -> Any:
+    """Return microseconds, as a message has. Without pandas, pyarrow can't convert nanoseconds to a datetime."""
+    return _numbers(pa.timestamp("ns", "UTC"), nanoseconds).cast(pa.timestamp("us", "UTC"), safe=False)
 
 
 def _array(kind: Any, length: int, *buffers: Any) -> Any:

@@ -138,6 +138,8 @@ class Cluster:
         self.on_state = options.get("on_state")
         self.on_connect: Callable[[], object] = lambda: None  # runs before each new connection
 
+        self.served = False  # a call has succeeded, and no node has failed since
+        self._cause = ""  # of the last wait, unless a call has succeeded since
         self._on_wait = options.get("on_wait")
         self._refusal: _Refusal | None = None  # the last one, until its node fails in another way
         self._wait_warnings, self._search_warnings, self._probe_warnings = Rarely(), Rarely(), Rarely()
@@ -161,6 +163,7 @@ class Cluster:
     def waits(self, error: errors.Error, since: float) -> None:
         """Report a wait that began at the time `since` (time.monotonic)."""
         wait = Wait("quota" if isinstance(error, errors.QuotaError) else "outage", error, time.monotonic() - since)
+        self._cause = str(error)
         if self._on_wait is not None:
             self._on_wait(wait)
         elif wait.duration >= LONG_WAIT_SECONDS and self._wait_warnings.allows():
@@ -195,6 +198,7 @@ class Cluster:
     def leave(self, node: Node, why: Exception, since: float) -> str:
         """Fail over to another node, and return a description of the failure."""
         self.retries += 1
+        self.served = False
         if not isinstance(why, Overdue):
             self.nodes.failed(node)
         if not isinstance(why, Stalled | Silent):  # the failure has settled what the node owed
@@ -213,6 +217,13 @@ class Cluster:
             text = refusal.text
         self.waits(errors.UnavailableError(text), since)
 
+    def timed_out(self, timeout: float | None, uncertain: bool) -> errors.Error:
+        """Return the exception for a call whose `timeout` has passed."""
+        when = f"within the timeout of {timeout} s" + (f" ({cause})" if (cause := self._cause) else "")
+        if uncertain:
+            return errors.UncertainError(f"no answer {when}: the change may or may not be stored")
+        return errors.UnavailableError(f"no node has served the call {when}")
+
     def limited(self, steps: Steps[T], timeout: float | None) -> Steps[T]:
         """Run the steps of a call, and make them fail if they still wait after `timeout` seconds."""
         deadline = deadline_after(timeout)
@@ -227,7 +238,7 @@ class Cluster:
             return result
         except _TimedOut:
             pass
-        raise errors.timed_out(timeout, uncertain=False)
+        raise self.timed_out(timeout, uncertain=False)
 
     def call(self, request: Request, retrying_since: float | None = None) -> Steps[tuple[Node, Response]]:
         """Send a request until a node gives a final answer.
@@ -239,7 +250,7 @@ class Cluster:
             return (yield from self._retry(request, retrying_since))
         except _TimedOut as e:
             changes = request.body is not None or request.method == "DELETE"
-            raise errors.timed_out(e.args[0], uncertain=changes and request.unanswered > 0) from None
+            raise self.timed_out(e.args[0], uncertain=changes and request.unanswered > 0) from None
 
     def _retry(self, request: Request, retrying_since: float | None) -> Steps[tuple[Node, Response]]:
         start = healthy = time.monotonic()  # when the call began, and when it was last throttled
@@ -264,7 +275,9 @@ class Cluster:
                     asked, node = node, (yield from self._choose(key, failures))
                     if node is not asked:
                         self.close_idle(asked)  # the given nodes must not keep a connection of every client
-                return node, (yield from within(deadline, self.attempt(node, request, report_late)))
+                response = yield from within(deadline, self.attempt(node, request, report_late))
+                self.served, self._cause = True, ""
+                return node, response
             except errors.QuotaError as e:
                 self.retries += 1
                 healthy, failures = time.monotonic(), {}
@@ -552,6 +565,7 @@ class Cluster:
             return decode_delivery((yield from self.ask("messages/" + escape(topic) + query)))
         except errors.RefusedError as e:
             if e.code == "NO_MESSAGE":
+                self.served, self._cause = True, ""
                 return None
             raise
 

@@ -138,13 +138,6 @@ _BY_STATUS: dict[int, type[Error]] = {
 }
 
 
-def timed_out(timeout: float | None, uncertain: bool) -> Error:
-    """Return the exception for a call whose `timeout` has passed."""
-    if uncertain:
-        return UncertainError(f"no answer within the timeout of {timeout} s: the change may or may not be stored")
-    return UnavailableError(f"no node has served the call within the timeout of {timeout} s")
-
-
 def from_json(status: int, body: dict[str, Any]) -> Error:
     """Return the exception for an error of the HTTP API."""
     other = UnavailableError if status >= 500 else RefusedError

@@ -5,6 +5,7 @@ import uuid
 import weakref
 from collections import deque
 from collections.abc import Callable
+from contextlib import suppress
 from functools import partial
 from typing import Any, NamedTuple, TypeVar
 
@@ -57,7 +58,7 @@ class Publisher:
         self.cluster, self._named = cluster, producer is not None
         self._first_number = first_number if producer else None
         self._state = _State(producer, is_open=False) if producer else _anonymous()
-        self.queue = PerProcess(partial(Queue, cluster))
+        self.queue = PerProcess(partial(Queue, cluster, self._named))
 
     def _change(self, old: _State, new: _State) -> bool:
         """Replace the state, unless a nested call has already done so."""
@@ -78,6 +79,9 @@ class Publisher:
 
         if state.failure:
             self._settle(queue, calls, state.failure)
+        elif queue.has_overflowed:
+            text = "too many calls have timed out or were canceled: create a new publisher, and call its open()"
+            self._change(state, state._replace(failure=errors.ClosedError(text)))
         elif state.process not in (None, process()):
             self._change(state, self._forked(state))
         elif state.pending:
@@ -154,13 +158,11 @@ class Publisher:
         that nothing was sent, nothing is sent.
         """
         # A call with outcomes is stored, and only an interruption has kept its request pending.
-        waiting = [call for call in calls if call.is_waiting() or isinstance(call.result, list)]
+        waiting = [call for call in calls if call.is_due() or isinstance(call.result, list)]
         if self._state is not state or not waiting:
             return False
         if len(waiting) == len(calls) or request.unanswered > 1:
             return True
-        if self._first_number is not None:  # the later messages would get other numbers than the program has planned
-            return False
 
         request.body, calls[:] = _encode.body([call.body for call in waiting]), waiting
         return True
@@ -173,10 +175,9 @@ class Publisher:
             _, response = yield from self.cluster.call(request)
             results = _distribute(json.loads(response.lines[0]).get("outcomes", []), calls)
         except Withdrawn:
-            must_fence = request.unanswered or self._first_number is not None
-            self._change(state, self._fence(state) if must_fence else state._replace(pending=None))
+            self._change(state, self._fence(state) if request.unanswered else state._replace(pending=None))
         except errors.Error as e:
-            self._change(state, self._failed(queue, state, pending, e.with_traceback(None)))
+            yield from self._fail(queue, state, pending, e.with_traceback(None))
         else:
             for call, outcomes in zip(calls, results, strict=True):
                 stored = call.count_stored(outcomes) if call.result is None else 0
@@ -185,10 +186,25 @@ class Publisher:
             self._change(state, state._replace(number=state.number + sum(c.batches for c in calls), pending=None))
         request.revise = lambda _: False  # without the cycle, which would keep the sockets of a dropped client open
 
-    def _failed(self, queue: Queue, state: _State, pending: _Pending, error: errors.Error) -> _State:
+    def _fail(self, queue: Queue, state: _State, pending: _Pending, error: errors.Error) -> Steps[None]:
+        """Handle an error. A refusal says nothing about an earlier attempt, but a fence shows if that is stored."""
+        known = state
+        if pending.request.unanswered and _is_about_message(error):
+            target = f"producers/{escape(state.producer)}?instance={state.instance + 1}"
+            with suppress(errors.Error):
+                if (yield from self.cluster.ask(target, b""))["last_number"] == state.number - 1:
+                    known = state._replace(instance=state.instance + 1)
+            if self._state is not state:  # a nested call has taken over
+                return
+
+        may_be_stored = pending.request.unanswered > 0 and known is state
+        self._change(state, self._failed(queue, known, pending.calls, error, may_be_stored))
+
+    def _failed(
+        self, queue: Queue, state: _State, calls: list[Call], error: errors.Error, may_be_stored: bool
+    ) -> _State:
         """Settle the calls that can't succeed after an error, and return the next state."""
-        request, calls = pending
-        if request.unanswered:
+        if may_be_stored:
             uncertain = errors.UncertainError(f"the messages may or may not be stored: {error}")
             uncertain.__cause__ = error
             self._settle(queue, calls, uncertain)
@@ -199,13 +215,17 @@ class Publisher:
                 self._settle(queue, calls, error)
             return self._refused(state, error)
 
-        one_may_be_guilty = isinstance(error, errors.InvalidError) or error.code == "DENIED"
-        if one_may_be_guilty and len(calls) > 1:
+        if _is_about_message(error) and len(calls) > 1:
             for call in calls:
                 call.max_calls = len(calls) // 2
         else:
             self._settle(queue, calls, error)
         return state._replace(pending=None)
+
+
+def _is_about_message(error: errors.Error) -> bool:
+    """Whether one message can have caused this refusal of a whole request."""
+    return isinstance(error, errors.InvalidError) or error.code == "DENIED"
 
 
 def _distribute(runs: list[dict[str, Any]], calls: list[Call]) -> list[list[Outcome]]:

@@ -4,6 +4,9 @@ The client has no thread or task of its own. One of the waiting calls, the leade
 has its own result. The work is a generator that belongs to the queue. So if the leader is canceled, the next leader
 continues on the same connection. If it had to connect again, then under load each leader could run out of time.
 
+The queue of a named producer keeps the messages of a caller that leaves, and the next leader sends them. Otherwise
+later messages would take their numbers, and a program that counts would continue at the wrong one after a restart.
+
 There is no lock, because a signal handler can raise an exception between taking and releasing one.
 """
 
@@ -22,6 +25,8 @@ from ._types import Ack
 Outcome = Ack | errors.Error
 
 _SHARED_BYTES = 512 << 10  # of a request with several calls
+_KEPT_BYTES = 32 << 20  # of the calls that are kept while no call gets a result
+_CALL_BYTES = 512  # about the memory of a call, apart from its messages
 
 
 class Call:
@@ -31,6 +36,7 @@ class Call:
     """
 
     max_calls = 1 << 30  # in a request that begins with this call
+    is_kept = False  # its messages are sent even if its caller has left
     caller: object = None  # the thread, if a signal handler can interrupt the call
 
     def __init__(self, encoded: Sequence[bytes], atomic: bool, timeout: float | None) -> None:
@@ -52,6 +58,9 @@ class Call:
     def is_waiting(self) -> bool:
         return self.result is None and not self.has_left()
 
+    def is_due(self) -> bool:
+        return self.result is None and (self.is_kept or not self.has_left())
+
     def is_over(self) -> bool:
         return self.result is not None or time.monotonic() >= self.deadline
 
@@ -61,10 +70,10 @@ class Call:
             return self.messages if type(outcomes[0]) is Ack else 0
         return list(map(type, outcomes)).count(Ack)
 
-    def acks(self) -> list[Ack]:
+    def acks(self, cluster: Cluster) -> list[Ack]:
         """Return or raise the result, after the caller has left."""
         if self.result is None:
-            raise errors.timed_out(self.timeout, uncertain=bool(self.request and self.request.unanswered))
+            raise cluster.timed_out(self.timeout, self.is_kept or bool(self.request and self.request.unanswered))
         if isinstance(self.result, errors.Error):
             raise _fresh(self.result)
         if self.count_stored(self.result) == self.messages:
@@ -102,9 +111,12 @@ def consecutive_acks(seq: int, count: int, duplicate: bool) -> list[Ack]:
 class Queue:
     """The calls of one publisher in one process, in their order."""
 
-    def __init__(self, cluster: Cluster) -> None:
-        self._cluster, self._process = cluster, process()
+    def __init__(self, cluster: Cluster, keeps: bool) -> None:
+        self._cluster, self._process, self._keeps = cluster, process(), keeps
         self._calls: dict[Call, None] = {}
+        self._due = {} if keeps else self._calls  # also has the kept calls whose callers have left
+        self._kept_bytes = 0
+        self.has_overflowed = False  # it has dropped a call that it should have kept
         self._leader = _nobody()  # or an earlier one, whose successors end with the leader
         self._work: Steps[None] | None = None
 
@@ -112,11 +124,16 @@ class Queue:
         call.process = self._process
         self._cluster.publishing.add(call)
         self._calls[call] = None
+        if self._keeps:
+            call.is_kept = call.messages > 0
+            self._due[call] = None
 
     def leave(self, call: Call) -> None:
         """Remove a call. If nobody leads, wake the newest call, which is the least likely to run out of time."""
         self._cluster.publishing.discard(call)
         self._calls.pop(call, None)
+        if self._keeps and call.result is None:
+            self._keep(call)
         if self._leader is call:
             self._elect(_nobody())  # frees the call's messages
 
@@ -128,6 +145,13 @@ class Queue:
             if newest.is_waiting():
                 return newest.wake()
             self._calls.pop(newest, None)
+
+    def _keep(self, call: Call) -> None:
+        self._kept_bytes += len(call.body) + _CALL_BYTES if call.is_kept else 0
+        if self._kept_bytes > _KEPT_BYTES:
+            self.has_overflowed = True
+        if self.has_overflowed or not call.is_kept:
+            self._due.pop(call, None)
 
     def _elect(self, candidate: Call | None) -> Call:
         """Return the leader. If the last one has left, the first candidate to follow it wins."""
@@ -172,7 +196,7 @@ class Queue:
         """Return the calls for the next request. They stay in the queue until they are settled."""
         calls: list[Call] = []
         size = 0
-        for call in filter(Call.is_waiting, self._calls.copy()):
+        for call in filter(Call.is_due, self._due.copy()):
             size += len(call.body)
             can_share = bool(calls and calls[0].messages and call.messages)
             if calls and not (can_share and size <= _SHARED_BYTES and len(calls) < calls[0].max_calls):
@@ -184,6 +208,9 @@ class Queue:
         if call.result is None:
             call.result = result
         self._calls.pop(call, None)
+        if self._keeps:
+            self._due.pop(call, None)
+            self._kept_bytes = 0
         call.wake()
 
 

@@ -11,10 +11,11 @@ from functools import partial
 from queue import Empty, SimpleQueue
 
 from ._cluster import Cluster
-from ._io import PerProcess, Steps, run, sleep
+from ._io import PerProcess, Steps, sleep, wait
 from ._settings import Node, State
 
 _PAUSE_SECONDS = 1.0  # between two checks
+_ROUND_SECONDS = 0.05  # in this time, each of the nodes that are asked at once gets a turn
 _REPORT_SECONDS = 5.0  # how long `close` waits for on_state
 
 
@@ -50,7 +51,8 @@ class Connectivity:
             return "closed"
         watch = self._watch.get()
         watch.begin()
-        return watch.state
+        state = watch.state
+        return "connected" if state == "connecting" and self._cluster.served else state
 
     def close(self) -> None:
         """Close the cluster, and have the thread report that."""
@@ -99,15 +101,14 @@ class _Watch:
         """Return the state, or None if the program has dropped the client."""
         if (cluster := self._cluster()) is None:
             return None
-        ready = not cluster.scope.closed and run(self._find_ready(cluster))
+        ready = not cluster.scope.closed and self._find_ready(cluster)
         return "closed" if cluster.scope.closed else "connected" if ready else "disconnected"
 
-    def _find_ready(self, cluster: Cluster) -> Steps[bool]:
-        for node in sorted(cluster.nodes.in_order(cluster.nodes.key), key=lambda n: n is not self._good):
-            if (yield from cluster.is_ready(node)):
-                self._good = node
-                return True
-        return False
+    def _find_ready(self, cluster: Cluster) -> bool:
+        """Ask one node, and then all others at once, because a frozen node can be known under several addresses."""
+        first, *others = sorted(cluster.nodes.in_order(cluster.nodes.key), key=lambda n: n is not self._good)
+        self._good = _first_ready(cluster, [first]) or _first_ready(cluster, others)
+        return self._good is not None
 
     def _change(self, state: State) -> None:
         former, self.state = self.state, state
@@ -116,3 +117,16 @@ class _Watch:
                 self._on_state(state)
         except Exception:
             logging.getLogger("chorale").exception("on_state has failed")
+
+
+def _first_ready(cluster: Cluster, nodes: list[Node]) -> Node | None:
+    checks = {node: cluster.is_ready(node) for node in nodes}
+    while checks:
+        for node, steps in checks.copy().items():
+            try:
+                wait(next(steps), time.monotonic() + _ROUND_SECONDS / len(checks))
+            except StopIteration as stop:
+                if stop.value:
+                    return node
+                del checks[node]
+    return None

@@ -123,7 +123,7 @@ class Client:
         """Say whether a node is ready: "connecting", "connected", "disconnected" or "closed". It never blocks.
 
         The first read starts a thread that asks the nodes once per second. Until its first result, you get
-        "connecting". See also the option `on_state`.
+        "connected" if the last call has succeeded, and otherwise "connecting". See also the option `on_state`.
         """
         return self._connectivity.state()
 

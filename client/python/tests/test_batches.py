@@ -225,7 +225,8 @@ class ArrowTest(Reading):
     def check(self, table, messages):
         table.validate(full=True)
         self.assertEqual(table.drop_columns("time").to_pylist(), self.rows(messages))
-        self.assertEqual(table["time"].cast("int64").to_pylist(), [1767225600_123456789] * len(messages))
+        self.assertEqual(table["time"].to_pylist(), [m.time for m in messages])
+        self.assertEqual(table["time"].type.unit, "us")  # with pandas, nanoseconds would pass the last check
 
     def test_table_has_the_remaining_messages(self):
         messages = list(self.read(*MIXED))

@@ -216,6 +216,8 @@ class ClusterTest(unittest.TestCase):
                     publish()
                 if not interruption.happened:
                     break
+                if point % 2:
+                    p.open()  # sends the kept messages, or else each publish would have more points than the last
         stored = self.stored("signals")
         self.assertEqual(len(stored), len(set(stored)))
         self.assertLessEqual(required, set(stored))

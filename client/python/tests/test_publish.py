@@ -279,6 +279,43 @@ class SharingTest(unittest.TestCase):
         self.assertEqual(asyncio.run(main()), Ack(2))
         self.assertEqual((all_topics(script), script.sent("Number")), ([["a"], ["c"]], list("12")))
 
+    def test_named_producer_keeps_the_numbers_of_calls_that_have_left(self):
+        opened, held = answer(dict(instance=0, last_number=0)), Held(stored(1))
+        script = Script(self, [opened, opened, held, stored(2, 3)])
+
+        async def main(p):
+            await p.open()
+            sent, queued = await behind(held, p.publish("t/a", ""), p.publish("t/b", ""))
+            queued.cancel()
+            with self.assertRaises(chorale.UncertainError):
+                await p.publish("t/c", "", timeout=0)
+            held.released.set()
+            await asyncio.wait([sent, queued])
+            return await p.publish("t/d", "")
+
+        self.assertEqual(asyncio.run(main(script.aio.publisher(producer="p"))), Ack(4))
+        self.assertEqual((all_topics(script), script.sent("Number")), ([["a"], ["b", "c", "d"]], list("12")))
+
+    def test_named_producer_ends_if_it_cannot_keep_a_call(self):
+        p = Script(self, []).client.publisher(producer="p")
+        with mock.patch("chorale._queue._KEPT_BYTES", 0):
+            self.assertRaises(chorale.UncertainError, p.publish, "t/a", "", timeout=0)
+        self.assertRaisesRegex(chorale.ClosedError, "too many calls", p.publish, "t/b", "")
+
+    def test_refusal_after_a_lost_answer(self):
+        """It fails only the guilty call, if a fence shows that the first attempt isn't stored."""
+        denied = error(403, "DENIED")
+        for last, want in (1, [Ack, chorale.DeniedError]), (3, [chorale.UncertainError] * 2):
+
+            async def main(last=last):
+                held = Held(stored(1))
+                script = Script(self, [held, b"", denied, answer(dict(last_number=last)), stored(2), denied])
+                _, *tasks = await behind(held, *(script.aio.publish("t/" + t, "") for t in "abc"))
+                held.released.set()
+                return list(map(type, await asyncio.gather(*tasks, return_exceptions=True))), script.sent("Instance")
+
+            self.assertEqual(asyncio.run(main()), (want, list("00011" if last == 1 else "000")))
+
     def test_call_that_gives_up_between_attempts(self):
         """It is left out of the next attempt, unless the last one may be stored."""
         for failure, count, want in (error(503, "UNAVAILABLE"), 1, ["c"]), (b"", 2, ["b", "c"]):
@@ -326,7 +363,8 @@ class ServiceTest(unittest.TestCase):
             (chorale.UncertainError, lambda c: c.delete_group("g", timeout=600)),
             (chorale.UncertainError, lambda c: c.create_group("g", "a", timeout=600)),
             (chorale.UnavailableError, lambda c: c.load("a", timeout=600)),
-            (chorale.UnavailableError, lambda c: c.publisher(producer="p").publish("a", "", timeout=600)),
+            (chorale.UnavailableError, lambda c: c.publisher(producer="p").open(timeout=600)),
+            (chorale.UncertainError, lambda c: c.publisher(producer="p").publish("a", "", timeout=600)),
         ):
             for blocking in True, False:
                 script = Script(self, [SILENCE], stall_timeout=1e6)
@@ -396,6 +434,25 @@ class ServiceTest(unittest.TestCase):
             self.assertEqual((changes.get(), client.state), (want, want))
         client.close()
         self.assertEqual((changes.get(), client.state, client.stats.retries), ("closed", "closed", 0))
+
+    def test_first_read_of_the_state_after_a_call(self):
+        client = Script(self, itertools.chain([stored(1)], itertools.repeat(SILENCE))).client
+        client.publish("a", "")
+        self.assertEqual(client.state, "connected")
+
+    def test_state_asks_the_other_nodes_at_once(self):
+        """The third answer must not wait for the second."""
+        script, changes = Script(self, [b"", SILENCE, answer({})]), queue.SimpleQueue()
+        addresses = [f"http://{script.client._cluster.nodes.all[0].address}/{prefix}" for prefix in "abc"]
+        self.enterContext(mock.patch("chorale._state._PAUSE_SECONDS", 1e6))
+        with chorale.dial(*addresses, **PATIENT | dict(stall_timeout=1e6, on_state=changes.put)):
+            self.assertEqual(changes.get(timeout=120), "connected")
+
+    def test_timeout_names_the_cause(self):
+        waits, now = [], time.monotonic
+        script = Script(self, [error(503, "NOT_READY")], on_wait=waits.append)
+        with mock.patch("time.monotonic", lambda: now() + 3600 * len(waits)):
+            self.assertRaisesRegex(chorale.UnavailableError, r"600 s \(node ", script.client.get, "a", timeout=600)
 
     def ready_node(self):
         return Script(self, itertools.repeat(answer({}))).client._cluster.nodes.all[0].address
