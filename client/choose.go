@@ -287,6 +287,7 @@ func (n *node) forgetFailures() {
 // failed records that a call to a node has failed.
 func (s *nodes) failed(n *node, e *nodeError) {
 	s.client.counters.retries.Add(1)
+	s.client.state.served.Store(false)
 	s.mu.Lock()
 	defer s.mu.Unlock()
 

@@ -231,6 +231,7 @@ func (s *nodes) worked(n *node) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	n.forgetFailures()
+	s.client.state.served.Store(true)
 	s.reached = true
 	s.silent = false
 

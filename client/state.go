@@ -17,7 +17,7 @@ const checkEvery = time.Second
 type State string
 
 const (
-	// StateConnecting means that the first check hasn't ended yet.
+	// StateConnecting means that no check has ended yet, and no call has shown that a node is ready.
 	StateConnecting State = "connecting"
 	// StateConnected means that a node has answered the last check, and was ready.
 	StateConnected State = "connected"
@@ -29,7 +29,8 @@ const (
 
 // State returns the result of the last check, without waiting. Its first call starts the checks, unless
 // Options.OnState has. From then on, the client asks one node per second whether it is ready, and the others if it
-// isn't. So the state is also true for an idle client.
+// isn't. So the state is also true for an idle client. Until a check has ended, it is StateConnected if the last call
+// has succeeded.
 func (c *Client) State() State {
 	if c.ctx.Err() != nil {
 		return StateClosed
@@ -39,12 +40,16 @@ func (c *Client) State() State {
 	if s := c.state.current.Load(); s != nil {
 		return *s
 	}
+	if c.state.served.Load() {
+		return StateConnected
+	}
 	return StateConnecting
 }
 
 type stateWatch struct {
 	start   sync.Once
 	current atomic.Pointer[State] // nil until the first check has ended
+	served  atomic.Bool           // a node has worked, and none has failed since
 }
 
 // watchState starts the checks, unless they run. The callback can be nil.
