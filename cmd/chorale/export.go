@@ -12,6 +12,7 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"syscall"
 	"time"
 
 	"chorale/client"
@@ -26,13 +27,14 @@ chorale import reads the result. So do DuckDB, pandas and jq.
 
 The name of --file chooses the format, unless you set --format:
 
-  NAME.parquet   Parquet, with the columns seq, prev, time, publisher, topic, headers and payload
-  NAME.jsonl     JSON lines, as from chorale subscribe --json; also .ndjson, .json or no extension
+  NAME.parquet   Parquet, with the columns seq, prev, time, topic, publisher, headers and payload
+  NAME.jsonl     JSON lines, with the same fields; also .ndjson, .json or no extension
 
 Add .gz or .zst to compress JSON lines. Any other extension needs --format.
 
-A payload that isn't UTF-8 is in payload_binary (Parquet) or payload_base64 (JSON). The file appears
-only when it is complete, and replaces an earlier one.
+A payload that isn't UTF-8 is in payload_binary (Parquet) or payload_base64 (JSON). A field without
+a value is null. The file appears only when it is complete. It replaces an earlier one, and keeps
+that file's permissions.
 
 Deleted topics are left out. The command lists on stderr the deletions that happened within the
 exported part of the stream.
@@ -45,6 +47,10 @@ last message of each topic. To copy a whole cluster with its seqs and times, use
 const exportExample = `  chorale export 'orders/**' --file orders.parquet
   chorale export 'orders/**' --from -1d --where 'json.total > 100' --file large.jsonl.zst
   chorale export 'config/**' --from latest | chorale import - --context staging`
+
+const lateFieldWarning = `WARNING: a field has its first value in line %d. Query engines guess types from the first
+lines, so they can fail or lose such values. Let them sample the whole file, or export Parquet.
+`
 
 const formatParquet = "parquet"
 
@@ -160,8 +166,9 @@ func (e *exportCmd) run(cmd *cobra.Command, c *client.Client, filters []string) 
 	defer sub.Close()
 
 	var result exported
+	var w batchWriter
 	err = e.toOutput(cmd, func(out io.Writer) error {
-		w := e.newWriter(out)
+		w = e.newWriter(out)
 		if err := copyMessages(cmd.Context(), w, sub, bar, &result); err != nil {
 			return err
 		}
@@ -178,6 +185,9 @@ func (e *exportCmd) run(cmd *cobra.Command, c *client.Client, filters []string) 
 	printStale(errs, false, sub.Stale())
 	if result.Messages == 0 {
 		hintFilters(cmd.Context(), c, errs, filters)
+	}
+	if lines, ok := w.(*jsonWriter); ok && lines.typedAfter > sampledLines {
+		fmt.Fprintf(errs, lateFieldWarning, lines.typedAfter)
 	}
 
 	result.Until = sub.Position().Seq()
@@ -198,7 +208,7 @@ func (e *exportCmd) toOutput(cmd *cobra.Command, write func(io.Writer) error) er
 
 	partial := fmt.Sprintf("%s.%d.partial", e.file, os.Getpid())
 	_ = os.Remove(partial) // a leftover, or a link that must not be followed
-	f, err := os.OpenFile(partial, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o666)
+	f, err := createLike(partial, e.file)
 	if err != nil {
 		return fmt.Errorf("--file %s: %w. Choose a directory that you can write to", e.file, errors.Unwrap(err))
 	}
@@ -208,6 +218,30 @@ func (e *exportCmd) toOutput(cmd *cobra.Command, write func(io.Writer) error) er
 		return err
 	}
 	return os.Rename(partial, e.file)
+}
+
+// createLike creates a file with the permissions of another one, or with the default ones if that doesn't exist.
+// It also copies the owner and the group if it may. Otherwise the new file's group gets no more rights than others.
+func createLike(name, other string) (*os.File, error) {
+	const flags = os.O_WRONLY | os.O_CREATE | os.O_EXCL
+	info, err := os.Stat(other)
+	if err != nil {
+		return os.OpenFile(name, flags, 0o666)
+	}
+
+	f, err := os.OpenFile(name, flags, 0o600)
+	if err != nil {
+		return nil, err
+	}
+
+	mode, owner := info.Mode().Perm(), info.Sys().(*syscall.Stat_t)
+	if f.Chown(-1, int(owner.Gid)) != nil {
+		others := mode & 0o007
+		mode &= 0o707 | others<<3
+	}
+	_ = f.Chmod(mode)               // some file systems have no modes
+	_ = f.Chown(int(owner.Uid), -1) // only root may do that
+	return f, nil
 }
 
 // copyMessages writes a subscription to its end.
@@ -244,12 +278,6 @@ func copyMessages(
 	}
 }
 
-// batchWriter writes messages in one format. It doesn't keep them after writeBatch.
-type batchWriter interface {
-	writeBatch([]client.Delivery) error
-	io.Closer
-}
-
 func (e *exportCmd) newWriter(out io.Writer) batchWriter {
 	var compressor io.WriteCloser
 	switch {
@@ -260,29 +288,7 @@ func (e *exportCmd) newWriter(out io.Writer) batchWriter {
 	case filepath.Ext(e.file) == ".zst":
 		compressor, _ = zstd.NewWriter(out) // only options can fail
 	default:
-		return jsonWriter{bufio.NewWriterSize(out, 256<<10), nil}
+		return &jsonWriter{lines: bufio.NewWriterSize(out, 256<<10)}
 	}
-	return jsonWriter{bufio.NewWriterSize(compressor, 256<<10), compressor}
-}
-
-// jsonWriter writes JSON lines.
-type jsonWriter struct {
-	lines      *bufio.Writer
-	compressor io.Closer // or nil
-}
-
-func (w jsonWriter) writeBatch(messages []client.Delivery) error {
-	for _, d := range messages {
-		if err := printJSON(w.lines, d); err != nil {
-			return err
-		}
-	}
-	return w.lines.Flush()
-}
-
-func (w jsonWriter) Close() error {
-	if w.compressor == nil {
-		return nil
-	}
-	return w.compressor.Close()
+	return &jsonWriter{lines: bufio.NewWriterSize(compressor, 256<<10), compressor: compressor}
 }

@@ -10,27 +10,14 @@ import (
 	"github.com/parquet-go/parquet-go"
 )
 
-// This file writes Parquet for "chorale export", and reads it for "chorale import". A row group here is Parquet's.
+// This file reads Parquet for "chorale import".
 
 const (
 	// parquetMagic begins and ends a Parquet file.
 	parquetMagic = "PAR1"
-	// rowGroupBytes is how much an export buffers before it writes a row group, counted before compression.
-	rowGroupBytes = 64 << 20
 	// rowsPerRead is small, because each row can have 16 MiB.
 	rowsPerRead = 16
 )
-
-// parquetRow is a message in a Parquet file. As in JSON, bytes that are UTF-8 go into a text column, so that other
-// tools can query them directly. Other bytes go into a binary column, and the text is null.
-type parquetRow struct {
-	Seq  int64 `parquet:"seq,delta"`
-	Prev int64 `parquet:"prev,delta"`
-	Time int64 `parquet:"time,delta,timestamp(nanosecond)"`
-	// Publisher repeats the value of a header. It is null if the message has none.
-	Publisher string `parquet:"publisher,optional,dict"`
-	parquetContent
-}
 
 // parquetContent has the columns that an import reads, except for the time.
 type parquetContent struct {
@@ -46,50 +33,6 @@ type parquetHeader struct {
 	Value       *string `parquet:"value,optional"`
 	ValueBinary []byte  `parquet:"value_binary,optional"`
 }
-
-// parquetWriter writes messages as a Parquet file.
-type parquetWriter struct {
-	rows     *parquet.GenericWriter[parquetRow]
-	batch    []parquetRow
-	buffered int // bytes in the current row group
-}
-
-func newParquetWriter(w io.Writer) *parquetWriter {
-	return &parquetWriter{rows: parquet.NewGenericWriter[parquetRow](w,
-		parquet.Compression(&parquet.Zstd), parquet.DictionaryMaxBytes(1<<20),
-		// Bounds are whole values, so they would copy payloads into the file's footer.
-		parquet.DataPageStatistics(false), parquet.SkipPageBounds("payload"), parquet.SkipPageBounds("payload_binary"),
-	)}
-}
-
-// writeBatch writes the messages of one response.
-func (p *parquetWriter) writeBatch(messages []client.Delivery) error {
-	p.batch = p.batch[:0]
-	for _, d := range messages {
-		row := parquetRow{Seq: int64(d.Seq), Prev: int64(d.Prev), Time: d.Time.UnixNano()}
-		row.Topic = d.Topic
-		row.Publisher = d.Publisher()
-		row.Payload, row.PayloadBinary = jsonBytes(d.Payload)
-		for _, h := range d.Headers {
-			var out parquetHeader
-			out.Key, out.KeyBinary = jsonBytes([]byte(h.Key))
-			out.Value, out.ValueBinary = jsonBytes(h.Value)
-			row.Headers = append(row.Headers, out)
-			p.buffered += len(h.Key) + len(h.Value)
-		}
-		p.batch = append(p.batch, row)
-		p.buffered += 3*8 + len(d.Topic) + len(d.Payload) // 3*8 for seq, prev and time
-	}
-
-	if _, err := p.rows.Write(p.batch); err != nil || p.buffered < rowGroupBytes {
-		return err
-	}
-	p.buffered = 0
-	return p.rows.Flush()
-}
-
-// Close writes the footer. It doesn't close the underlying writer.
-func (p *parquetWriter) Close() error { return p.rows.Close() }
 
 // parquetEntries reads a Parquet file. It needs the column topic, and payload or payload_binary.
 func parquetEntries(r io.ReaderAt, size int64) entries {

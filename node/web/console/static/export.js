@@ -44,6 +44,14 @@ function command({filter, from, until, where, where_errors}) {
     : shellWords("chorale", "export", ...filters, ...flags);
 }
 
+// withAllFields adds the fields that the HTTP API leaves out, so that all lines have the same ones.
+function withAllFields({seq, prev, time, topic, headers = [], ...rest}) {
+  const message = {seq, prev, time, topic, publisher: null, headers, payload: null, payload_base64: null, ...rest};
+  message.headers =
+    headers.map((header) => ({key: null, key_base64: null, value: null, value_base64: null, ...header}));
+  return message;
+}
+
 async function exportMessages(parameters, signal, report) {
   const chunks = [];
   let lines = "", messages = 0, size = 0, gaps = 0;
@@ -58,7 +66,7 @@ async function exportMessages(parameters, signal, report) {
     const {event, position, ...message} of subscribe({until: "tip", ...parameters, allow_gaps: true}, signal)) {
     if (event === "expired") gaps++;
     if (event !== "message") continue;
-    lines += `${JSON.stringify(message)}\n`;
+    lines += `${JSON.stringify(withAllFields(message))}\n`;
     messages++;
     if (lines.length > 1 << 20) flush();
   }
