@@ -65,6 +65,11 @@ case $name in
     "$0" alerts
     run deploy/container -timeout 20m . -prometheus -chaos
     run deploy/check -timeout 20m . "$@" ;;
+  engines) ## pandas, Polars, pyarrow, DuckDB and DataFusion agree with our files (needs python3); ARGS='-k polars'
+    needs python3
+    dir=cmd/chorale/testdata/engines
+    CHORALE_BINARY=$bin/chorale PYTHONPATH=client/python PYTHON_REQUIREMENTS=$dir/requirements.txt \
+      client/python/tools.sh -B -m pytest -q -p no:cacheprovider $dir "$@" ;;
   interop) ## grpcurl and other clients on a secured cluster (needs openssl, curl, chromium)
     needs openssl curl chromium
     tool grpcurl
