@@ -1,9 +1,9 @@
 package main
 
 import (
+	"bufio"
 	"cmp"
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
@@ -12,13 +12,16 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"sync/atomic"
 	"syscall"
 	"time"
 
 	"chorale/client"
 	"chorale/client/admin"
 	"chorale/cmd/internal/cli"
+	"chorale/cmd/internal/messagefile"
 	"chorale/internal/message"
+	"chorale/internal/textfile"
 	"chorale/internal/topic"
 
 	"github.com/spf13/cobra"
@@ -34,8 +37,9 @@ majority of the nodes has it on disk.
                                          or a JSON object as from chorale subscribe --json
 
 A JSON line can have headers and a binary payload. Its seq and time are ignored. The command
-skips JSON lines that are events rather than messages, and messages of the audit log. For a large
-file, prefer chorale import, which can resume after an interruption.
+skips JSON lines that are events rather than messages, and messages of the audit log. Without
+TOPIC, it also skips empty lines. For a file, prefer chorale import, which checks it first, can
+resume after an interruption, and reads CSV and TSV as spreadsheets save them.
 
 A line ends with LF or CR LF, which is not part of the payload. To publish a payload with
 several lines, use an argument.
@@ -231,7 +235,8 @@ func (p *publishCmd) argument(n int, args []string) (name, payload string) {
 	return number(args[0]), number(args[1])
 }
 
-// messages yields the messages from the arguments or from stdin. It stops after yielding an error.
+// messages yields the messages from the arguments or from stdin. It stops after yielding an error. A payload is valid
+// until the next message.
 func (p *publishCmd) messages(
 	ctx context.Context, in io.Reader, args []string, headers []client.Header,
 ) iter.Seq2[client.Message, error] {
@@ -247,15 +252,11 @@ func (p *publishCmd) messages(
 		}
 
 		n := 0
-		lines := cli.Lines(ctx, in)
-		if p.topic == "" { // a line can be JSON, which is longer than its payload
-			lines = cli.LongLines(ctx, in, maxJSONLineBytes)
-		}
-		for line, err := range lines {
+		for line, err := range p.lines(ctx, in) {
 			n++
-			var m client.Message
-			if err == nil {
-				if m, err = p.parseLine(line); err == errNoMessage {
+			m := client.Message{Topic: p.topic, Payload: line}
+			if err == nil && p.topic == "" {
+				if m, err = messagefile.ParseLine(line); err == messagefile.ErrNoMessage {
 					p.ignored = append(p.ignored, n-1-len(p.ignored))
 					continue
 				} else if err != nil {
@@ -271,27 +272,13 @@ func (p *publishCmd) messages(
 	}
 }
 
-// parseLine returns the message in a line of stdin, or errNoMessage.
-func (p *publishCmd) parseLine(line string) (client.Message, error) {
-	if p.topic != "" {
-		return client.Message{Topic: p.topic, Payload: []byte(line)}, nil
+// lines yields the lines of stdin. Each is valid until the next one.
+func (p *publishCmd) lines(ctx context.Context, in io.Reader) iter.Seq2[[]byte, error] {
+	in = cli.Interruptible(ctx, in)
+	if p.topic != "" { // the lines can be binary
+		return cli.LongLines(in, cli.MaxLineBytes)
 	}
-
-	line = strings.TrimPrefix(line, "\ufeff") // after cat, any line can have a BOM
-	name, payload, hasTab := strings.Cut(line, "\t")
-	switch isObject := strings.HasPrefix(line, "{"); {
-	case isObject && (!hasTab || json.Valid([]byte(line))):
-		m, err := parseJSON([]byte(line))
-		if err == nil && topic.Builtin(m.Topic) {
-			err = errNoMessage
-		} else if err != nil && err != errNoMessage {
-			err = fmt.Errorf("%w. If the whole line is the payload, give the topic as an argument", err)
-		}
-		return m.Message, err
-	case !hasTab:
-		return client.Message{}, errors.New("no tab: want topic, tab, payload, or give the topic as an argument")
-	}
-	return client.Message{Topic: name, Payload: []byte(payload)}, topic.CheckPublishable(name)
+	return cli.LongLines(textfile.Decode(in), messagefile.MaxLineBytes)
 }
 
 // lineOf returns the line of stdin that has message n. Both start at 1.
@@ -306,6 +293,15 @@ func (p *publishCmd) publishEach(cmd *cobra.Command, pub *publisher, args []stri
 	// An error in a callback cancels ctx, so the error is reported at once, even if stdin is an idle pipe.
 	ctx, stop := context.WithCancelCause(cmd.Context())
 	defer stop(nil)
+
+	// Acknowledgments arrive in batches, and a system call for each would cost more than publishing its message.
+	out := newPromptWriter(cmd.OutOrStdout())
+	var sent atomic.Int64
+	checkPrinted := func(err error) {
+		if err != nil {
+			stop(fmt.Errorf("printing sequence numbers: %w", err))
+		}
+	}
 
 	// stored counts the stored messages, and last is the input position of the last one. Callbacks
 	// update both until Close.
@@ -323,22 +319,23 @@ func (p *publishCmd) publishEach(cmd *cobra.Command, pub *publisher, args []stri
 			}
 
 			n++
-			number := n
-			place := p.placeOf(n, args)
+			sent.Store(int64(n))
+			number, line, name := n, p.lineOf(n), m.Topic // the callback must not keep the payload, or read p.ignored
 			err = pub.PublishFunc(ctx, m, func(a client.Ack, err error) {
 				if err != nil {
 					uncertain = uncertain || errors.Is(err, client.ErrUncertain)
-					stop(fmt.Errorf("%s: %w", place, err))
+					stop(fmt.Errorf("%s: %w", p.place(line, args), err))
 					return
 				}
 				stored++
 				last = number
-				if err := p.print(cmd.OutOrStdout(), a.Seq, a.Duplicate, m.Topic); err != nil {
-					stop(fmt.Errorf("printing sequence numbers: %w", err))
+				checkPrinted(out.write(func(w *bufio.Writer) error { return p.print(w, a.Seq, a.Duplicate, name) }))
+				if sent.Load() == int64(number) { // the program that writes stdin may be waiting for this line
+					checkPrinted(out.flush())
 				}
 			})
 			if err != nil {
-				return fmt.Errorf("%s: %w", place, err)
+				return fmt.Errorf("%s: %w", p.place(line, args), err)
 			}
 		}
 		return nil
@@ -346,6 +343,7 @@ func (p *publishCmd) publishEach(cmd *cobra.Command, pub *publisher, args []stri
 
 	err := publish()
 	_ = pub.finish(ctx) // the callbacks report any errors
+	checkPrinted(out.flush())
 	if cause := context.Cause(ctx); cause != nil {
 		err = cause
 	}
@@ -388,11 +386,14 @@ func (p *publishCmd) withRetryHint(pub *publisher, err error) error {
 }
 
 // placeOf says where message n is in the input, for an error.
-func (p *publishCmd) placeOf(n int, args []string) string {
+func (p *publishCmd) placeOf(n int, args []string) string { return p.place(p.lineOf(n), args) }
+
+// place names payload n of the arguments, or line n of stdin.
+func (p *publishCmd) place(n int, args []string) string {
 	if len(args) > 0 {
 		return fmt.Sprintf("payload %d of %d", n, p.total(args))
 	}
-	return fmt.Sprintf("line %d of stdin", p.lineOf(n))
+	return fmt.Sprintf("line %d of stdin", n)
 }
 
 // howToContinue returns advice for a failed publish: which messages were stored, and where to resume.
@@ -433,6 +434,7 @@ func (p *publishCmd) publishAtomic(
 		if len(messages) == message.MaxBatchMessages {
 			return cli.Usagef("--atomic: at most %d messages are allowed", message.MaxBatchMessages)
 		}
+		m.Payload = slices.Clone(m.Payload)
 		messages = append(messages, m)
 		draft := message.Draft{Headers: m.Headers, Payload: m.Payload}
 		if err := draft.Validate(limit); err != nil {

@@ -69,8 +69,8 @@ var layers = [][]string{
 	{"docs/doctest", "jepsen/chaos", "jepsen/siege", "jepsen/sim"},
 
 	{"cmd/bench/accounts", "cmd/bench/live", "cmd/bench/load", "cmd/bench/tipbench", "cmd/internal/cli"},
-	{"cmd/bench/crowd", "cmd/bench/volume", "cmd/internal/kcat"},
-	{"cmd/bench", "cmd/bench/compare"},
+	{"cmd/bench/crowd", "cmd/bench/volume", "cmd/internal/messagefile"},
+	{"cmd/bench", "cmd/bench/compare", "cmd/internal/kcat"},
 	{"cmd/chorale", "cmd/chorale-chaos", "cmd/demo"},
 	{"deploy/release", "deploy/release/setlicense", "deploy/release/setmodule"},
 }

@@ -2,6 +2,7 @@ package cli
 
 import (
 	"bufio"
+	"bytes"
 	"context"
 	"errors"
 	"fmt"
@@ -26,38 +27,78 @@ var errUTF16 = errors.New("stdin begins with the byte order mark of UTF-16: conv
 // refuses UTF-16 instead of decoding it, because a binary payload can begin with the same bytes. It stops after
 // yielding an error. When ctx ends, it stops at once with the error of ctx, even if a read is blocked.
 func Lines(ctx context.Context, in io.Reader) iter.Seq2[string, error] {
-	return LongLines(ctx, in, MaxLineBytes)
-}
-
-// LongLines is like Lines, with another limit for the bytes of a line.
-func LongLines(ctx context.Context, in io.Reader, limit int) iter.Seq2[string, error] {
 	return func(yield func(string, error) bool) {
-		s := bufio.NewScanner(Interruptible(ctx, in))
-		s.Buffer(nil, limit)
-		s.Split(func(data []byte, atEOF bool) (int, []byte, error) {
-			return bufio.ScanLines(data, atEOF && s.Err() == nil) // after a failed read, the rest is not a whole line
-		})
-
-		n := 1
-		for ; s.Scan(); n++ {
-			line := s.Text()
-			if n == 1 {
-				if textfile.IsUTF16(line) {
-					yield("", errUTF16)
-					return
-				}
-				line = strings.TrimPrefix(line, textfile.Mark)
-			}
-			if !yield(line, nil) {
+		for line, err := range LongLines(Interruptible(ctx, in), MaxLineBytes) {
+			if !yield(string(line), err) {
 				return
 			}
 		}
+	}
+}
 
-		if err := s.Err(); errors.Is(err, bufio.ErrTooLong) {
-			yield("", fmt.Errorf("line %d of stdin: at most %s are allowed", n, message.Size(limit)))
-		} else if err != nil {
-			yield("", err)
+// LongLines is like Lines, with another limit for the bytes of a line. A line is valid until the next one.
+func LongLines(in io.Reader, limit int) iter.Seq2[[]byte, error] {
+	return func(yield func([]byte, error) bool) {
+		for lines := NewLineReader(in, limit); ; {
+			line, err := lines.Next()
+			switch {
+			case err == io.EOF:
+				return
+			case errors.As(err, new(tooLong)):
+				err = fmt.Errorf("line %d of stdin: %w", lines.Number, err)
+			case lines.Number == 1 && textfile.IsUTF16(string(line)):
+				line, err = nil, errUTF16
+			case lines.Number == 1:
+				line = bytes.TrimPrefix(line, []byte(textfile.Mark))
+			}
+			if !yield(line, err) || err != nil {
+				return
+			}
 		}
+	}
+}
+
+// LineReader reads lines of a limited length. A bufio.Scanner would take quadratic time for a long line from a pipe,
+// because it searches the whole line again after each read.
+type LineReader struct {
+	Number uint64 // of the line that Next has returned or refused, from 1
+	HadCR  bool   // that line has ended with CR LF
+	in     *bufio.Reader
+	limit  int
+}
+
+// NewLineReader returns a reader that refuses a line of limit bytes or more.
+func NewLineReader(in io.Reader, limit int) *LineReader {
+	return &LineReader{in: bufio.NewReaderSize(in, 64<<10), limit: limit}
+}
+
+type tooLong int
+
+func (limit tooLong) Error() string {
+	return fmt.Sprintf("at most %s are allowed", message.Size(limit))
+}
+
+// Next returns the next line without LF or CR LF, or io.EOF after the last one. The line is valid until the next call.
+func (r *LineReader) Next() ([]byte, error) {
+	r.Number++
+	var parts [][]byte
+	for size := 0; ; {
+		part, err := r.in.ReadSlice('\n')
+		part = bytes.TrimSuffix(part, []byte("\n"))
+		size += len(part)
+		switch {
+		case size >= r.limit:
+			return nil, tooLong(r.limit)
+		case err == bufio.ErrBufferFull:
+			parts = append(parts, bytes.Clone(part))
+			continue
+		case err != nil && (err != io.EOF || size == 0): // after a failed read, the rest is not a whole line
+			return nil, err
+		case parts != nil:
+			part = bytes.Join(append(parts, part), nil)
+		}
+		part, r.HadCR = bytes.CutSuffix(part, []byte("\r"))
+		return part, nil
 	}
 }
 

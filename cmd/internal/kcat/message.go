@@ -5,10 +5,9 @@ import (
 	"slices"
 	"strconv"
 	"strings"
-	"unicode"
-	"unicode/utf8"
 
 	"chorale/client"
+	"chorale/cmd/internal/messagefile"
 	"chorale/internal/topic"
 )
 
@@ -42,37 +41,8 @@ func (t Template) Check() error {
 
 func (t Template) fill(r Record) string {
 	name := strings.ReplaceAll(string(t), "{partition}", strconv.Itoa(int(r.Partition)))
-	name = strings.ReplaceAll(name, "{topic}", levelOf([]byte(r.Topic)))
-	return strings.ReplaceAll(name, "{key}", levelOf(r.Key)) // last, because a key can look like a placeholder
-}
-
-// levelOf returns the level that stands for a key. It percent-encodes what a level can't have, and the percent sign.
-// So different keys get different levels. No encoded key is "%null" or "%empty".
-func levelOf(key []byte) string {
-	switch {
-	case key == nil:
-		return "%null"
-	case len(key) == 0:
-		return "%empty"
-	}
-
-	var level []byte
-	for rest := key; len(rest) > 0; {
-		r, size := utf8.DecodeRune(rest)
-		forbidden := r == utf8.RuneError || unicode.IsControl(r) || strings.ContainsRune("%/*\ufeff", r)
-		reserved := len(level) == 0 && r == '_'
-		wildcard := size == len(rest) && topic.ForeignWildcard(string(key))
-
-		for _, b := range rest[:size] {
-			if forbidden || reserved || wildcard {
-				level = fmt.Appendf(level, "%%%02X", b)
-			} else {
-				level = append(level, b)
-			}
-		}
-		rest = rest[size:]
-	}
-	return string(level)
+	name = strings.ReplaceAll(name, "{topic}", messagefile.Level([]byte(r.Topic)))
+	return strings.ReplaceAll(name, "{key}", messagefile.Level(r.Key)) // last, because a key can look like a placeholder
 }
 
 // Message returns the message for a record, without its time. It fails if the topic is invalid, or if the record has a

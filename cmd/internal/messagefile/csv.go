@@ -1,0 +1,332 @@
+package messagefile
+
+import (
+	"bytes"
+	"encoding/csv"
+	"errors"
+	"fmt"
+	"io"
+	"regexp"
+	"slices"
+	"strings"
+	"unicode/utf8"
+
+	"chorale/cmd/internal/cli"
+	"chorale/internal/message"
+
+	"github.com/go-json-experiment/json"
+	"github.com/go-json-experiment/json/jsontext"
+)
+
+const (
+	// separators are those that a header is tried with.
+	separators = ",;\t|"
+	// maxRowBytes leaves room for the largest payload, with all its quotes doubled.
+	maxRowBytes = 2 * message.MaxRecordBytes
+	// maxCells is Excel's limit. Without one, a line of separators would take 40 times its size in memory.
+	maxCells = 16_384
+)
+
+// messageColumns are the columns that a table of messages can have.
+var messageColumns = []string{"topic", "payload", "payload_base64", "headers", "time", "seq", "prev", "publisher"}
+
+// separatorLine can precede the header, to tell Excel the separator.
+var separatorLine = regexp.MustCompile(`^"?sep=."?$`)
+
+var errNotUTF8 = errors.New("invalid UTF-8: save the file as CSV UTF-8, or convert it with iconv")
+
+// table is a CSV or TSV file whose header is known. All its cells are text.
+type table struct {
+	Options
+	line   uint64   // of the header
+	header []string // without blanks around the names. Spreadsheets add empty columns, whose name is "".
+	names  []string // the header without those
+	padded bool     // a blank follows each separator
+}
+
+// openCSV finds the separator with which the first row is a header that has the needed columns.
+func openCSV(text text, o Options) (File, error) {
+	candidates := separators
+	if o.Separator != 0 {
+		candidates = string(o.Separator)
+	}
+
+	var fitting []table
+	var widest table
+	var why error // widest doesn't fit
+	for _, separator := range candidates {
+		t := table{Options: Options{o.Topic, separator}}
+		err := text.read(t.readHeader)
+		if err == nil {
+			err = t.checkHeader(o.Separator != 0)
+		}
+
+		switch {
+		case err == nil && (len(t.header) > 1 || len(fitting) == 0):
+			fitting = append(fitting, t)
+		case why == nil || len(t.header) > len(widest.header):
+			widest, why = t, err
+		}
+	}
+
+	switch len(fitting) {
+	case 0:
+		return File{}, why
+	case 1:
+		t := fitting[0]
+		return File{Entries: text.entries(t.read), Unit: "line", Note: t.note()}, nil
+	}
+	return File{}, fmt.Errorf("line %d: the separator could be %q or %q: choose one with --separator",
+		fitting[0].line, fitting[0].Separator, fitting[1].Separator)
+}
+
+// note shows the header if nothing proves that it is one.
+func (t *table) note() string {
+	if t.Topic == nil || len(t.Topic.fields) > 0 {
+		return ""
+	}
+	return fmt.Sprintf("Line %d is taken as the header, so each payload has the fields %s.", t.line, list(t.names))
+}
+
+func (t *table) readHeader(r io.Reader) error {
+	rows := newRows(r, t.Separator)
+	cells, err := rows.next()
+	if err == io.EOF {
+		return errors.New("the file has only empty rows")
+	}
+	if err != nil {
+		return fmt.Errorf("line %d: %w", rows.first, err)
+	}
+
+	t.line = rows.first
+	t.padded = t.Separator != '\t' && len(cells) > 1
+	for i, cell := range cells {
+		t.padded = t.padded && (i == 0 || strings.HasPrefix(cell, " "))
+		name := strings.TrimSpace(cell)
+		t.header = append(t.header, name)
+		if name != "" {
+			t.names = append(t.names, name)
+		}
+	}
+	return nil
+}
+
+const wantHeader = "The first row must name the columns: remove any title above it"
+
+func (t *table) checkHeader(separatorGiven bool) error {
+	var err error
+	if t.Topic != nil {
+		err = t.Topic.checkFields(t.names)
+		if len(t.header) == 1 && len(t.Topic.fields) == 0 && !separatorGiven {
+			err = fmt.Errorf("there is only the column %s. If that is right, add --separator ,", list(t.names))
+		}
+	} else {
+		err = checkMessageColumns(t.names, "payload_base64")
+	}
+	if err != nil {
+		return fmt.Errorf("line %d: %w\n%s", t.line, err, wantHeader)
+	}
+
+	seen := map[string]bool{}
+	for _, name := range t.names {
+		if t.Topic == nil {
+			name = strings.ToLower(name)
+		}
+		switch {
+		case seen[name]:
+			return fmt.Errorf("line %d: two columns have the name %.80q: rename one", t.line, name)
+		case t.Topic == nil && !slices.Contains(messageColumns, name):
+			return fmt.Errorf("line %d: a message has no place for the column %.80q: remove it, "+
+				"or store whole rows with --topic", t.line, name)
+		}
+		seen[name] = true
+	}
+	return nil
+}
+
+// checkMessageColumns fails unless a table has topics, and payloads as text or in the column binary.
+func checkMessageColumns(names []string, binary string) error {
+	if find(names, "topic") >= 0 && (find(names, "payload") >= 0 || find(names, binary) >= 0) {
+		return nil
+	}
+	return fmt.Errorf("want the columns topic and payload, but there is only %s. "+
+		"To store each row as a JSON payload, add a template such as --topic 'bank/{account}'", list(names))
+}
+
+func (t *table) read(r io.Reader, yield func(Entry, error) bool) error {
+	rows := newRows(r, t.Separator)
+	if _, err := rows.next(); err != nil { // the header
+		return err
+	}
+	rows.csv.TrimLeadingSpace = t.padded
+
+	for {
+		var e Entry
+		cells, err := rows.next()
+		switch {
+		case err == io.EOF:
+			return nil
+		case err == nil:
+			e, err = t.entry(cells)
+		case err != errNotUTF8: // after a stray quote, nobody knows where the next row begins
+			return fmt.Errorf("line %d: %w", rows.first, err)
+		}
+
+		e.Number = rows.first
+		if !yield(e, Malformed(e.Number, err)) {
+			return nil
+		}
+	}
+}
+
+func (t *table) entry(cells []string) (Entry, error) {
+	named := make([]string, 0, len(t.names))
+	for i, cell := range cells {
+		switch {
+		case i < len(t.header) && t.header[i] != "":
+			named = append(named, cell)
+		case cell != "":
+			return Entry{}, fmt.Errorf("column %d has the value %.40q, but no name in line %d: name the column, "+
+				"or quote a cell that contains %q. %s", i+1, cell, t.line, t.Separator, wantHeader)
+		}
+	}
+
+	switch {
+	case len(named) < len(t.names):
+		return Entry{}, fmt.Errorf("the row ends before the column %.80q: complete it, or remove it", t.names[len(named)])
+	case slices.EqualFunc(named, t.names, strings.EqualFold):
+		return Entry{}, errors.New("this row repeats the header: remove it")
+	case t.Topic == nil:
+		return t.message(named)
+	}
+
+	record := []byte{'{'}
+	for i, cell := range named {
+		record, _ = jsontext.AppendQuote(record, t.names[i]) // next has checked the encoding
+		record, _ = jsontext.AppendQuote(append(record, ':'), cell)
+		record = append(record, ',')
+	}
+	record[len(record)-1] = '}'
+	return t.Topic.entry(record)
+}
+
+// message returns the message in the cells of the named columns.
+func (t *table) message(cells []string) (Entry, error) {
+	cell := func(name string) string {
+		if i := find(t.names, name); i >= 0 {
+			return cells[i]
+		}
+		return ""
+	}
+
+	j := jsonMessage{Topic: cell("topic"), Time: cell("time"), PayloadBase64: new(cell("payload_base64"))}
+	if payload := cell("payload"); payload != "" { // a table can't tell an empty cell from an absent one
+		j.Payload = &payload
+	}
+	if headers := []byte(cell("headers")); len(headers) > 0 && json.Unmarshal(headers, &j.Headers, strict) != nil {
+		return Entry{}, errors.New(`the headers must be a JSON list such as [{"key": "k", "value": "v"}]`)
+	}
+	if err := checkName("topic", j.Topic); err != nil {
+		return Entry{}, err
+	}
+	return j.entry()
+}
+
+// rows reads the rows of a table. It hands the library one line at a time, so that it can limit the size of a row.
+type rows struct {
+	csv   *csv.Reader
+	lines *cli.LineReader
+
+	line           []byte // the last one
+	buffer, unread []byte // that line with its end, and what the library hasn't read of it
+	first          uint64 // the line in which the row begins
+	bytes, cells   int    // of the row so far
+	quoted         bool   // the row so far ends within quotes
+}
+
+func newRows(r io.Reader, separator rune) *rows {
+	rs := &rows{lines: cli.NewLineReader(r, maxRowBytes)}
+	rs.csv = csv.NewReader(rs)
+	rs.csv.Comma, rs.csv.FieldsPerRecord, rs.csv.ReuseRecord = separator, -1, true
+	return rs
+}
+
+// next returns the next row that isn't empty.
+func (r *rows) next() ([]string, error) {
+	for {
+		r.bytes, r.cells, r.quoted = 0, 0, false
+		cells, err := r.csv.Read()
+		// A quote within a cell means nothing, as in 5" or {"id": 1}. The library's LazyQuotes would allow that too, but
+		// would also let a quote that is never closed swallow the following rows.
+		if errors.Is(err, csv.ErrBareQuote) && r.first == r.lines.Number {
+			cells = strings.Split(string(r.line), string(r.csv.Comma))
+			if !slices.ContainsFunc(cells, func(c string) bool { return strings.HasPrefix(strings.TrimSpace(c), `"`) }) {
+				err = nil
+			}
+		}
+
+		switch {
+		case errors.As(err, new(*csv.ParseError)):
+			return nil, errors.New("a quote isn't closed, or is misplaced: put the whole cell in quotes, " +
+				"and double the quotes within it")
+		case err != nil:
+			return nil, err
+		case slices.ContainsFunc(cells, func(c string) bool { return !utf8.ValidString(c) }):
+			return nil, errNotUTF8
+		case slices.ContainsFunc(cells, func(c string) bool { return strings.TrimSpace(c) != "" }):
+			return cells, nil
+		}
+	}
+}
+
+// Read is for the library.
+func (r *rows) Read(p []byte) (int, error) {
+	for len(r.unread) == 0 {
+		begins := r.bytes == 0
+		line, err := r.lines.Next()
+		if begins {
+			r.first, line = r.lines.Number, trimMark(line)
+		}
+		if err != nil {
+			return 0, err
+		}
+		if begins && (len(line) == 0 || (r.first == 1 && separatorLine.Match(line))) {
+			continue
+		}
+
+		if err := r.count(line); err != nil {
+			return 0, err
+		}
+
+		end := "\n"
+		if r.quoted && r.lines.HadCR { // this CR belongs to a cell, and the library removes one
+			end = "\r\r\n"
+		}
+		r.line = line
+		r.buffer = append(append(r.buffer[:0], line...), end...)
+		r.unread = r.buffer
+	}
+
+	n := copy(p, r.unread)
+	r.unread = r.unread[n:]
+	return n, nil
+}
+
+// count adds a line to the size of the row.
+func (r *rows) count(line []byte) error {
+	r.bytes += len(line) + 1
+	separator := []byte(string(r.csv.Comma))
+	for part := range bytes.SplitSeq(line, []byte(`"`)) {
+		if !r.quoted {
+			r.cells += bytes.Count(part, separator)
+		}
+		r.quoted = !r.quoted
+	}
+	r.quoted = !r.quoted // no quote follows the last part
+
+	if r.bytes > maxRowBytes || r.cells >= maxCells {
+		return fmt.Errorf("a row can have at most %s and %d cells: check that each quote is closed",
+			message.Size(maxRowBytes), maxCells)
+	}
+	return nil
+}

@@ -1,0 +1,198 @@
+// Package messagefile reads messages from files as people have them: JSON, CSV, TSV and Parquet.
+//
+// A file has either messages, with the fields of an export, or records with fields of their own. A record becomes a
+// JSON payload, and gets its topic from a Template. Nothing is guessed: a file that can be read in two ways is refused.
+package messagefile
+
+import (
+	"bytes"
+	"cmp"
+	"errors"
+	"fmt"
+	"io"
+	"iter"
+	"regexp"
+	"time"
+
+	"chorale/client"
+	"chorale/cmd/internal/cli"
+	"chorale/internal/message"
+	"chorale/internal/textfile"
+	"chorale/internal/topic"
+	"chorale/internal/tsv"
+
+	"golang.org/x/text/transform"
+)
+
+// Entry is a message that was read from a file.
+type Entry struct {
+	client.Message
+	Number uint64 // of its line, row or record, from 1
+	Time   string // as the file has it, or ""
+}
+
+// Entries iterates over a file. For a malformed entry, it yields a *tsv.LineError and continues. It stops after any
+// other error. A message is valid until the next one.
+type Entries = iter.Seq2[Entry, error]
+
+// Options say how to read a file. The zero value reads messages.
+type Options struct {
+	Topic     *Template // if it isn't nil, the file has records
+	Separator rune      // of CSV; 0 takes it from the header
+}
+
+// File is a file whose format is known.
+type File struct {
+	Entries Entries // each loop starts at the beginning
+	Unit    string  // what Entry.Number counts: "line", "row" or "record"
+	Note    string  // what the user should know about how the file is read, or ""
+}
+
+// ErrSample means that the file is for Sample.
+var ErrSample = cli.Usagef("this is a sample stream, not an export: to generate messages from it, add --sample")
+
+// headBytes is how much of a file tells its format.
+const headBytes = 1 << 20
+
+var (
+	textOutput   = regexp.MustCompile(`^\d+\t\d{4}-\d\d-\d\dT[\d:.]+Z\t`)
+	kcatOutput   = regexp.MustCompile(`^\{"topic":"[^"]*","partition":`)
+	sampleStream = regexp.MustCompile(`^\d+\t`)
+	jsonArray    = regexp.MustCompile(`^\s*\[\s*[{\]]`)
+	jsonIndented = regexp.MustCompile(`^\s*\{[ \t]*[\r\n]\s*"`)
+	jsonFirst    = regexp.MustCompile(`^\s*(\{|$)`)
+	jsonLater    = regexp.MustCompile(`[\r\n]\{\s*"[^"]`)
+
+	errTextOutput = cli.Usagef("this is the text output of chorale subscribe, which has no headers: use chorale export")
+)
+
+// Open recognizes the format of a file by its content. Text can be compressed with gzip or zstd.
+func Open(r *io.SectionReader, o Options) (File, error) {
+	text := text{r: r}
+	head, err := text.head()
+	if err != nil {
+		return File{}, err
+	}
+	end := bytes.IndexAny(head, "\r\n")
+	text.crOnly = end >= 0 && head[end] == '\r' && !bytes.HasPrefix(head[end:], []byte("\r\n"))
+
+	switch {
+	case bytes.HasPrefix(head, []byte(ParquetMagic)):
+		return openParquet(r, o)
+	case bytes.HasPrefix(head, []byte("PK\x03\x04")), bytes.HasPrefix(head, []byte("\xd0\xcf\x11\xe0")):
+		return File{}, errors.New("this is a workbook or a ZIP archive: save the sheet as CSV UTF-8, or unpack the archive")
+	case bytes.IndexByte(head[:min(len(head), 2)], 0) >= 0:
+		return File{}, errors.New("this is binary data, or UTF-16 without a byte order mark: save it as UTF-8")
+	case textOutput.Match(head):
+		return File{}, errTextOutput
+	case kcatOutput.Match(head) && o.Topic == nil:
+		return File{}, cli.Usagef(
+			"this is the output of kcat: to import it, add --kafka with a template such as 'orders/{key}'")
+	case sampleStream.Match(head) && o.Topic == nil:
+		return File{}, ErrSample
+	case jsonArray.Match(head), jsonIndented.Match(head):
+		return File{Entries: text.entries(o.readJSONValues), Unit: "record"}, nil
+	}
+
+	if !jsonFirst.Match(head) {
+		table, err := openCSV(text, o)
+		if err == nil || !jsonLater.Match(head) { // otherwise these are JSON lines, of which the first is malformed
+			return table, err
+		}
+	}
+	return File{Entries: text.entries(o.readJSONLines), Unit: "line"}, nil
+}
+
+// text is a file with text, which can be compressed.
+type text struct {
+	r      *io.SectionReader
+	crOnly bool // the first line ends with CR alone
+}
+
+// read calls f with the text as UTF-8.
+func (t text) read(f func(io.Reader) error) error {
+	plain, err := tsv.Decompress(io.NewSectionReader(t.r, 0, t.r.Size()))
+	if err != nil {
+		return err
+	}
+	defer plain.Close()
+
+	decoded := textfile.Decode(plain)
+	if t.crOnly {
+		decoded = transform.NewReader(decoded, crToLF{})
+	}
+	return f(decoded)
+}
+
+// crToLF changes the line ends. Unlike the transformers of package runes, it keeps invalid UTF-8.
+type crToLF struct{ transform.NopResetter }
+
+func (crToLF) Transform(dst, src []byte, atEOF bool) (written, read int, err error) {
+	return transform.Nop.Transform(dst, bytes.ReplaceAll(src, []byte("\r"), []byte("\n")), atEOF)
+}
+
+func (t text) head() (head []byte, err error) {
+	err = t.read(func(r io.Reader) error {
+		head, err = io.ReadAll(io.LimitReader(r, headBytes))
+		return err
+	})
+	return head, err
+}
+
+// entries returns the entries that a function yields, and then its error.
+func (t text) entries(read func(io.Reader, func(Entry, error) bool) error) Entries {
+	return func(yield func(Entry, error) bool) {
+		if err := t.read(func(r io.Reader) error { return read(r, yield) }); err != nil {
+			yield(Entry{}, err)
+		}
+	}
+}
+
+// Sample reads a sample stream, and pads its payloads up to a size.
+func Sample(r *io.SectionReader, size int64) File {
+	return File{Unit: "line", Entries: func(yield func(Entry, error) bool) {
+		var payload []byte
+		for line, err := range tsv.Lines(io.NewSectionReader(r, 0, r.Size())) {
+			if err == nil {
+				payload = line.Payload(payload[:0], size)
+			}
+			m := client.Message{Topic: line.Topic, Payload: payload}
+			if !yield(Entry{m, line.Number, FormatTime(time.Unix(line.Time, 0))}, err) {
+				return
+			}
+		}
+	}}
+}
+
+// FormatTime returns a time as Entry.Time has it.
+func FormatTime(t time.Time) string { return t.UTC().Format(time.RFC3339Nano) }
+
+// Malformed returns the error for a malformed entry, or nil if err is nil.
+func Malformed(number uint64, err error) error {
+	if err == nil {
+		return nil
+	}
+	return &tsv.LineError{Number: number, Reason: err.Error()}
+}
+
+// check returns an error if no cluster would store a message.
+func check(m client.Message) (err error) {
+	// An export can have such records. They aren't malformed: the commands leave them out later.
+	if !topic.Builtin(m.Topic) {
+		err = topic.CheckPublishable(m.Topic)
+	}
+	return cmp.Or(err, message.Draft{Headers: m.Headers, Payload: m.Payload}.Validate(message.MaxPayloadBytes))
+}
+
+// eitherForm returns a part of a message that a file has as text or in binary. nil stands for an absent form.
+func eitherForm(name string, text, binary []byte) ([]byte, error) {
+	switch {
+	case text != nil && len(binary) > 0:
+		return nil, fmt.Errorf("the %s is given both as text and in binary: leave out one of them", name)
+	case text != nil:
+		return text, nil
+	case binary == nil:
+		return nil, fmt.Errorf(`the %s is missing: use "" for an empty one`, name)
+	}
+	return binary, nil
+}

@@ -1,0 +1,208 @@
+package messagefile
+
+import (
+	"bytes"
+	"errors"
+	"fmt"
+	"io"
+	"runtime"
+	"strings"
+	"testing"
+
+	"chorale/internal/must"
+	"chorale/internal/tsv"
+
+	"golang.org/x/text/encoding/unicode"
+)
+
+// read describes the entries of a file, and its errors. With the template "", the file has messages.
+func read(t *testing.T, file io.ReaderAt, size int, template string, separator rune) string {
+	o := Options{Separator: separator}
+	if template != "" {
+		var err error
+		o.Topic, err = ParseTemplate(template)
+		must.OK(t, err)
+	}
+	f, err := Open(io.NewSectionReader(file, 0, int64(size)), o)
+	if err != nil {
+		return "refused: " + err.Error()
+	}
+
+	var all []string
+	for e, err := range f.Entries {
+		switch {
+		case errors.As(err, new(*tsv.LineError)):
+			all = append(all, "malformed "+err.Error())
+		case err != nil:
+			all = append(all, "refused: "+err.Error())
+		case len(e.Headers) > 0 || e.Time != "":
+			all = append(all, fmt.Sprintf("%s=%s %s %s", e.Topic, e.Payload, e.Headers, e.Time))
+		default:
+			all = append(all, fmt.Sprintf("%s=%s", e.Topic, e.Payload))
+		}
+	}
+	return strings.Join(all, "|")
+}
+
+func readText(t *testing.T, text, template string) string {
+	return read(t, strings.NewReader(text), len(text), template, 0)
+}
+
+// saved returns a text in the ways in which programs save it.
+func saved(text string) []string {
+	wide, _ := unicode.UTF16(unicode.LittleEndian, unicode.UseBOM).NewEncoder().String(text)
+	return []string{
+		text, wide, "\ufeff" + text, "\n\n" + text + "\n\n", strings.TrimSuffix(text, "\n"),
+		strings.ReplaceAll(text, "\n", "\r\n"), strings.ReplaceAll(text, "\n", "\r"),
+	}
+}
+
+func TestMessagesInEachFormat(t *testing.T) {
+	const want = `a/Zoë={"n": 1}|b=|c=007`
+	const objects = `{"topic":"a/Zoë","payload":"{\"n\": 1}"}` + "\n" + `{"Topic":"b","payload":"","headers":null}` + "\n" +
+		`{"topic":"c","payload":null,"payload_base64":"MDA3"}` + "\n"
+	for _, clean := range []string{
+		objects,
+		strings.ReplaceAll(objects, `{"t`, "{\n  \"t"),
+		"[\n" + strings.Replace(objects, "}\n", "},\n", 2) + "]\n",
+		"topic,payload\na/Zoë,\"{\"\"n\"\": 1}\"\nb,\nc,007\n",
+		"topic\tpayload\na/Zoë\t{\"n\": 1}\nb\t\nc\t007\n",
+		"topic, payload\na/Zoë, \"{\"\"n\"\": 1}\"\nb, \nc, 007\n",
+		";;\n\"PAYLOAD\";\"Topic \";\n\"{\"\"n\"\": 1}\";\"a/Zoë\";\n;;\n\"\";b;\n007;c\n",
+		"topic|payload|payload_base64\na/Zoë|{\"n\": 1}|\nb||\nc||MDA3\n",
+	} {
+		for _, text := range saved(clean) {
+			if got := readText(t, text, ""); got != want {
+				t.Errorf("%q: got %s", text, got)
+			}
+		}
+	}
+}
+
+func TestRecords(t *testing.T) {
+	for _, c := range []struct{ text, want string }{
+		{"sep=;\nID;Sum, EUR\n007;1,50\n", `a/007={"ID":"007","Sum, EUR":"1,50"}`},
+		{"id,note\n1/2,\"two\n\nlines\"\n*,5\"\n", `a/1%2F2={"id":"1/2","note":"two\n\nlines"}|a/%2A={"id":"*","note":"5\""}`},
+		{"id,note\r\n1,\"a\r\n\r\nb\nc\"\r\n2,5\"\r\n", `a/1={"id":"1","note":"a\r\n\r\nb\nc"}|a/2={"id":"2","note":"5\""}`},
+		{"id\n1\n", `a/1={"id":"1"}`},
+		{`{"id": 12345678901234567890, "x": [1.50, "\u00e9"]}`,
+			`a/12345678901234567890={"id":12345678901234567890,"x":[1.50,"\u00e9"]}`},
+		{`[{"id": "\u00e9", "ID": 2, "event": "end"}]`, `a/é={"id":"\u00e9","ID":2,"event":"end"}`},
+		{"[]", ""},
+		{"", ""},
+	} {
+		if got := readText(t, c.text, "a/{id}"); got != c.want {
+			t.Errorf("%q: got %s", c.text, got)
+		}
+	}
+}
+
+// TestRefusals checks that the error names the cause, and says whether the following entries can be read.
+func TestRefusals(t *testing.T) {
+	for _, c := range []struct{ text, template, want string }{
+		{"Report\ntopic,payload\na,1\n", "", "remove any title"},
+		{"Report\nid;n\n1;2\n", "a/{id}", "remove any title"},
+		{"Report\nid;n\n1;2\n", "a", "remove any title"},
+		{"Report,\nid,n\n1,2\n", "a", "remove any title"},
+		{"id;a,b\n1;2,3\n", "a", "refused: line 1: the separator could be"},
+		{"id,n\n1,2\n", "", "--topic"},
+		{"topic,payload,amount\na,1,2\n", "", `no place for the column "amount"`},
+		{"id,n,n\n1,2,3\n", "a", "two columns"},
+		{"id,n\n\n1,2,3\n", "a", "malformed line 3: column 3"},
+		{"id,n\n1\n", "a", `malformed line 2: the row ends before the column "n"`},
+		{"id,n\n1,2\nid,n\n", "a", "malformed line 3: this row repeats"},
+		{"id,n\n1,\"2\n3,4\n", "a", "refused: line 2: a quote isn't closed"},
+		{"id,n\n\"1,2\",3\"\n", "a", "refused: line 2: a quote"},
+		{"id,n\n1,caf\xe9\n", "a", "malformed line 2: invalid UTF-8"},
+		{"id,n\r1,caf\xe9\r", "a", "malformed line 2: invalid UTF-8"},
+		{"id,n\n1 ,2\n", "a/{id}", "remove the blanks"},
+		{"id,n\n,2\n", "a/{id}", "is empty"},
+		{"i\x00d\x00", "a", "UTF-16 without"},
+		{"PK\x03\x04", "a", "save the sheet as CSV"},
+		{`{"id": null}`, "a/{id}", `"id" is null`},
+		{`{"Id": 1, "ID": 2}`, "a/{id}", `needs the field "id"`},
+		{`{"id": 1, "id": 2}`, "a", "twice"},
+		{`{"id": "\udce9"}`, "a", "half of a character"},
+		{"[{\"id\": \"\xe9\"}, 7, {}]", "a", "malformed line 2: this is no JSON object"},
+		{`[{"id": 1}, {"id": 2}`, "a", "refused: record 3: invalid JSON"},
+		{`{"topic": "a", "payload": "1", "payload": "2"}`, "", "twice"},
+		{`{"account": "a"}`, "", "--topic"},
+		{"Report\n" + `{"topic": "a", "payload": "1"}`, "", "malformed line 1: invalid JSON"},
+	} {
+		if got := readText(t, c.text, c.template); !strings.Contains(got, c.want) {
+			t.Errorf("%q: got %s\nwant %s", c.text, got, c.want)
+		}
+	}
+
+	const ambiguous = "id;a,b\n1;2,3\n"
+	if got := read(t, strings.NewReader(ambiguous), len(ambiguous), "a", ';'); got != `a={"id":"1","a,b":"2,3"}` {
+		t.Errorf("with a separator: got %s", got)
+	}
+}
+
+func TestBadTemplates(t *testing.T) {
+	for _, text := range []string{"", "a/{x}{y}", "a/{x}-{y}", "a/{x", "a/{}", "a//{x}", "a/*"} {
+		if _, err := ParseTemplate(text); err == nil {
+			t.Errorf("%q was accepted", text)
+		}
+	}
+}
+
+// endless is a file that has its text, and then only the letter x.
+type endless string
+
+func (e endless) ReadAt(p []byte, offset int64) (int, error) {
+	n := copy(p, e[min(offset, int64(len(e))):])
+	copy(p[n:], bytes.Repeat([]byte("x"), len(p)-n))
+	return len(p), nil
+}
+
+func TestLongLines(t *testing.T) {
+	for start, want := range map[endless]string{
+		"{}\n{\"payload\": \"": "refused: line 2: at most",
+		"topic,payload\na,1\n": "refused: line 3: at most",
+		`[{}, {"payload": "`:   "refused: record 2: at most",
+	} {
+		if got := read(t, start, 1<<40, "", 0); !strings.Contains(got, want) {
+			t.Errorf("%q: got %s", start, got)
+		}
+	}
+}
+
+func TestManyPartsTakeLittleMemory(t *testing.T) {
+	for text, want := range map[string]string{
+		`{"topic":"a","payload":"","headers":[` + strings.Repeat("{},", 1e6) + "{}]}":                     "key is missing",
+		`{"topic":"a","payload":"","headers":[` + strings.Repeat(`{"key":"k","value":""},`, 2e5) + "{}]}": "too many",
+		"topic,payload\n" + strings.Repeat(",", 3e6):                                                      "16384 cells",
+	} {
+		var before, after runtime.MemStats
+		runtime.ReadMemStats(&before)
+		got := readText(t, text, "")
+		runtime.ReadMemStats(&after)
+
+		if used := after.TotalAlloc - before.TotalAlloc; used > 10*uint64(len(text)) || !strings.Contains(got, want) {
+			t.Errorf("%.60q: got %.200s, with %d bytes", text, got, used)
+		}
+	}
+}
+
+func TestParseLine(t *testing.T) {
+	for line, want := range map[string]string{
+		"a\t\"text\"":                         `a="text" <nil>`,
+		"a\t\"say \\\"\"":                     `a="say \"" <nil>`,
+		"a\tb\tc\rd":                          "a=b\tc\rd <nil>",
+		"{a}\tb":                              "{a}=b <nil>",
+		"\t":                                  ErrNoMessage.Error(),
+		"a\t1\rb\t2":                          "CR alone",
+		"{\"topic\":\"a\"}\r{}":               "CR alone",
+		"\"a\"\t\"1\"":                        "spreadsheet",
+		"a\t\"{\"\"n\"\": 1}\"":               "spreadsheet",
+		"Topic\tPayload":                      "header of a table",
+		"1\t2026-01-31T09:00:00.000000Z\ta\t": "add --json",
+	} {
+		m, err := ParseLine([]byte(line))
+		if got := fmt.Sprintf("%s=%s %v", m.Topic, m.Payload, err); !strings.Contains(got, want) {
+			t.Errorf("%q: got %s", line, got)
+		}
+	}
+}

@@ -1,0 +1,213 @@
+package messagefile
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"io"
+	"iter"
+	"slices"
+
+	"chorale/client"
+
+	"github.com/parquet-go/parquet-go"
+)
+
+const (
+	// ParquetMagic begins and ends a Parquet file.
+	ParquetMagic = "PAR1"
+	// rowsPerRead is small, because each row can have 16 MiB.
+	rowsPerRead = 16
+)
+
+// parquetFile reads rows with the file's own schema. The library can convert them to a Go type, but then it makes up
+// values for absent columns, and converts those of other types.
+type parquetFile struct {
+	Options
+	file *parquet.File
+	root *column
+}
+
+func openParquet(r *io.SectionReader, o Options) (File, error) {
+	p := parquetFile{Options: o}
+	err := guarded(func() (err error) {
+		p.file, err = parquet.OpenFile(r, r.Size(), parquet.SkipPageIndex(true), parquet.SkipBloomFilters(true))
+		if err == nil {
+			p.root, _ = newColumn(p.file.Root(), p.file.Metadata().Schema)
+		}
+		return err
+	})
+	if err != nil {
+		return File{}, fmt.Errorf("can't read the Parquet file: %w", err)
+	}
+
+	f := File{Entries: p.entries, Unit: "row"}
+	if o.Topic != nil {
+		return f, o.Topic.checkFields(p.root.names)
+	}
+
+	unused := slices.Clone(p.root.names)
+	for _, name := range append([]string{"payload_binary"}, messageColumns...) {
+		if i := find(unused, name); i >= 0 && name != "payload_base64" {
+			unused = slices.Delete(unused, i, i+1)
+		}
+	}
+	if len(unused) > 0 {
+		f.Note = fmt.Sprintf("A message has no place for other columns, so these are left out: %s. "+
+			"To store whole rows, use --topic.", list(unused))
+	}
+	return f, checkMessageColumns(p.root.names, "payload_binary")
+}
+
+// guarded turns a panic into an error. The Parquet library panics if a file's columns have unexpected types.
+func guarded(f func() error) (err error) {
+	defer func() {
+		if p := recover(); p != nil {
+			err = fmt.Errorf("%v", p)
+		}
+	}()
+	return f()
+}
+
+func (p parquetFile) entries(yield func(Entry, error) bool) {
+	number := uint64(0)
+	for _, group := range p.file.RowGroups() {
+		for row, err := range p.rows(group) {
+			if err != nil {
+				yield(Entry{}, fmt.Errorf("can't read the Parquet file after row %d: %w", number, err))
+				return
+			}
+
+			e, err := p.entry(row)
+			number++
+			e.Number = number
+			if !yield(e, Malformed(number, err)) {
+				return
+			}
+		}
+	}
+}
+
+// rows yields the rows of a row group. It stops after an error.
+func (p parquetFile) rows(group parquet.RowGroup) iter.Seq2[fields, error] {
+	return func(yield func(fields, error) bool) {
+		var rows parquet.Rows
+		err := guarded(func() error { rows = group.Rows(); return nil })
+		if err == nil {
+			defer rows.Close()
+		}
+
+		batch := make([]parquet.Row, rowsPerRead)
+		var assembled []fields
+		var values leaves
+		left := group.NumRows()
+		for err == nil && left > 0 {
+			assembled = assembled[:0]
+			err = guarded(func() error {
+				n, err := rows.ReadRows(batch)
+				for _, row := range batch[:n] {
+					values = values.of(row)
+					assembled = append(assembled, values.fields(p.root))
+				}
+				return err
+			})
+
+			left -= int64(len(assembled))
+			for _, row := range assembled {
+				if !yield(row, nil) {
+					return
+				}
+			}
+		}
+		if left != 0 || (err != nil && err != io.EOF) {
+			yield(fields{}, cmp.Or(err, io.ErrUnexpectedEOF))
+		}
+	}
+}
+
+func (p parquetFile) entry(row fields) (e Entry, err error) {
+	if p.Topic != nil {
+		record, err := appendJSON(nil, row)
+		if err != nil {
+			return e, err
+		}
+		return p.Topic.entry(record)
+	}
+
+	name, badTopic := row.bytes("topic")
+	e.Topic = string(name)
+	var badPayload, badHeaders, badTime error
+	e.Payload, badPayload = row.eitherForm("payload")
+	e.Headers, badHeaders = parquetHeaders(row.get("headers"))
+	e.Time, badTime = parquetTime(row.get("time"))
+	return e, cmp.Or(badTopic, badPayload, badHeaders, badTime, check(e.Message))
+}
+
+// get returns the value of a field, or nil if it is null or absent.
+func (f fields) get(name string) any {
+	if i := find(f.names, name); i >= 0 {
+		return f.values[i]
+	}
+	return nil
+}
+
+// bytes returns a field with text or binary data, or nil if it is null or absent.
+func (f fields) bytes(name string) ([]byte, error) {
+	value := f.get(name)
+	if value == nil {
+		return nil, nil
+	}
+	if c, ok := value.(cell); ok && c.isBytes() {
+		return append([]byte{}, c.ByteArray()...), nil
+	}
+	return nil, fmt.Errorf("the column %s is neither text nor binary: convert it, or store whole rows with --topic", name)
+}
+
+func (f fields) eitherForm(name string) ([]byte, error) {
+	text, badText := f.bytes(name)
+	binary, badBinary := f.bytes(name + "_binary")
+	value, err := eitherForm(name, text, binary)
+	return value, cmp.Or(badText, badBinary, err)
+}
+
+var errHeaders = errors.New("the headers must be a map, or a list of structs with key and value: " +
+	"convert the column, or leave it out")
+
+func parquetHeaders(value any) (headers []client.Header, _ error) {
+	if m, ok := value.(pairs); ok {
+		value = []any(m)
+	}
+	elements, ok := value.([]any)
+	if !ok && value != nil {
+		return nil, errHeaders
+	}
+
+	for _, element := range elements {
+		h, ok := element.(fields)
+		if !ok {
+			return nil, errHeaders
+		}
+		key, badKey := h.eitherForm("key")
+		value, badValue := h.eitherForm("value")
+		if err := cmp.Or(badKey, badValue); err != nil {
+			return nil, fmt.Errorf("in the headers, %w", err)
+		}
+		headers = append(headers, client.Header{Key: string(key), Value: value})
+	}
+	return headers, nil
+}
+
+func parquetTime(value any) (string, error) {
+	c, isCell := value.(cell)
+	switch {
+	case value == nil:
+		return "", nil
+	case isCell && c.isBytes():
+		return string(c.ByteArray()), nil
+	case isCell:
+		if at, _, ok := c.timestamp(); ok {
+			return FormatTime(at), nil
+		}
+	}
+	return "", errors.New("the column time has neither timestamps nor text: convert it, or leave it out")
+}

@@ -1,0 +1,100 @@
+package messagefile
+
+import (
+	"bytes"
+	"io"
+	"math"
+	"strings"
+	"testing"
+
+	"chorale/internal/must"
+
+	"github.com/parquet-go/parquet-go"
+)
+
+func parquetOf[Row any](t *testing.T, rows ...Row) *bytes.Reader {
+	var file bytes.Buffer
+	must.OK(t, parquet.Write(&file, rows, parquet.MaxRowsPerRowGroup(2)))
+	return bytes.NewReader(file.Bytes())
+}
+
+func readParquet[Row any](t *testing.T, template string, rows ...Row) string {
+	file := parquetOf(t, rows...)
+	return read(t, file, file.Len(), template, 0)
+}
+
+// TestParquetWithoutHeaders has what data frames write: columns that allow null, and no others.
+func TestParquetWithoutHeaders(t *testing.T) {
+	type row struct{ Topic, Payload *string }
+	got := readParquet(t, "", row{new("a"), new("1")}, row{new("b"), new("")}, row{new("c"), nil})
+	if want := `a=1|b=|malformed line 3: the payload is missing: use "" for an empty one`; got != want {
+		t.Errorf("got %s", got)
+	}
+}
+
+func TestParquetNamesUnusedColumns(t *testing.T) {
+	file := parquetOf(t, struct{ Topic, Payload, Header, Seq string }{})
+	f, err := Open(io.NewSectionReader(file, 0, file.Size()), Options{})
+	if err != nil || !strings.Contains(f.Note, `left out: "Header".`) {
+		t.Errorf("got %q and %v", f.Note, err)
+	}
+}
+
+func TestParquetNestedRecords(t *testing.T) {
+	type item struct {
+		Name *string `parquet:"name"`
+		Tags []int32 `parquet:"tags,list"`
+	}
+	type row struct {
+		ID    int64            `parquet:"id"`
+		Items []item           `parquet:"items,list"`
+		Main  *item            `parquet:"main"`
+		Map   map[int32]string `parquet:"map"`
+	}
+	items := []item{{new("x"), []int32{1, 2}}, {}, {nil, []int32{3}}}
+	got := readParquet(t, "a/{id}", row{1, items, &items[0], map[int32]string{7: "y"}}, row{ID: 2}, row{ID: 3})
+
+	const want = `a/1={"id":1,"items":[{"name":"x","tags":[1,2]},{"name":null,"tags":[]},{"name":null,"tags":[3]}],` +
+		`"main":{"name":"x","tags":[1,2]},"map":{"7":"y"}}|` +
+		`a/2={"id":2,"items":[],"main":null,"map":{}}|a/3={"id":3,"items":[],"main":null,"map":{}}`
+	if got != want {
+		t.Errorf("got %s", got)
+	}
+}
+
+func TestParquetTypes(t *testing.T) {
+	for _, c := range []struct {
+		node  parquet.Node
+		value any
+		want  string
+	}{
+		{parquet.Uint(64), int64(-1), `:18446744073709551615}`},
+		{parquet.Uint(32), int32(-1), `:4294967295}`},
+		{parquet.Int(8), int32(-1), `:-1}`},
+		{parquet.Leaf(parquet.BooleanType), true, `:true}`},
+		{parquet.Leaf(parquet.FloatType), float32(0.1), `:0.1}`},
+		{parquet.Leaf(parquet.DoubleType), 2.0, `:2.0}`},
+		{parquet.Decimal(2, 18, parquet.Int64Type), int64(-150), `:-1.50}`},
+		{parquet.Decimal(2, 4, parquet.FixedLenByteArrayType(2)), [2]byte{0xff, 0xfb}, `:-0.05}`},
+		{parquet.Date(), int32(-1), `:"1969-12-31"}`},
+		{parquet.Time(parquet.Millisecond), int32(1500), `:"00:00:01.5"}`},
+		{parquet.Timestamp(parquet.Microsecond), int64(1), `:"1970-01-01T00:00:00.000001Z"}`},
+		{parquet.TimestampAdjusted(parquet.Millisecond, false), int64(0), `:"1970-01-01T00:00:00"}`},
+		{parquet.UUID(), [16]byte{15: 1}, `:"00000000-0000-0000-0000-000000000001"}`},
+		{parquet.JSON(), `{"n": 1}`, `:{"n":1}}`},
+		{parquet.JSON(), `1,"w":2`, "the column v has invalid JSON"},
+		{parquet.String(), "\xff", "the column v has invalid UTF-8"},
+		{parquet.Leaf(parquet.ByteArrayType), "x", "convert it to text"},
+		{parquet.Leaf(parquet.DoubleType), math.NaN(), "the column v has the value NaN"},
+	} {
+		var file bytes.Buffer
+		w := parquet.NewWriter(&file, parquet.NewSchema("", parquet.Group{"v": c.node}))
+		_, err := w.WriteRows([]parquet.Row{{parquet.ValueOf(c.value).Level(0, 0, 0)}})
+		must.OK(t, err)
+		must.OK(t, w.Close())
+
+		if got := read(t, bytes.NewReader(file.Bytes()), file.Len(), "a", 0); !strings.Contains(got, c.want) {
+			t.Errorf("%s: got %s, want %s", c.node.Type(), got, c.want)
+		}
+	}
+}

@@ -1,0 +1,196 @@
+package messagefile
+
+import (
+	"bytes"
+	"errors"
+	"fmt"
+	"regexp"
+	"slices"
+	"strings"
+	"unicode"
+	"unicode/utf8"
+
+	"chorale/internal/message"
+	"chorale/internal/topic"
+
+	"github.com/go-json-experiment/json"
+	"github.com/go-json-experiment/json/jsontext"
+)
+
+// Template is a topic name with placeholders for the fields of a record, such as bank/{account}.
+type Template struct {
+	fields []string
+	texts  []string // before each field, and after the last one
+}
+
+var placeholder = regexp.MustCompile(`\{[^{}]+\}`)
+
+// ParseTemplate fails if a template is invalid, or if it could give different values the same topic.
+func ParseTemplate(text string) (*Template, error) {
+	t := &Template{texts: placeholder.Split(text, -1)}
+	for i, field := range placeholder.FindAllString(text, -1) {
+		if i > 0 && !strings.Contains(t.texts[i], "/") { // with {a}{b}, "1" and "11" would get the topic of "11" and "1"
+			return nil, fmt.Errorf("%q has several placeholders in one level: separate them with slashes", text)
+		}
+		t.fields = append(t.fields, field[1:len(field)-1])
+	}
+
+	example := strings.Join(t.texts, "FIELD")
+	if strings.ContainsAny(example, "{}") {
+		return nil, fmt.Errorf("%q has a brace without a field's name: write it like 'bank/{account}'", text)
+	}
+	return t, topic.CheckPublishable(example)
+}
+
+// find returns the index of a name, or -1. If no name is equal, it takes the only one that differs in letter case.
+func find(names []string, name string) int {
+	if i := slices.Index(names, name); i >= 0 {
+		return i
+	}
+
+	similar := func(other string) bool { return strings.EqualFold(other, name) }
+	i := slices.IndexFunc(names, similar)
+	if slices.ContainsFunc(names[i+1:], similar) {
+		return -1
+	}
+	return i
+}
+
+// checkFields fails unless the names have all fields of the template.
+func (t *Template) checkFields(names []string) error {
+	for _, field := range t.fields {
+		if find(names, field) < 0 {
+			return fmt.Errorf("--topic needs the field %q, but there is only %s", field, list(names))
+		}
+	}
+	return nil
+}
+
+// list returns some names for an error.
+func list(names []string) string {
+	const most = 20
+	text := strings.Trim(fmt.Sprintf("%.40q", names[:min(len(names), most)]), "[]")
+	if len(names) > most {
+		text += " and more"
+	}
+	return text
+}
+
+// entry returns the message for a record, which is a JSON object. The payload keeps its numbers and escapes.
+func (t *Template) entry(record []byte) (e Entry, err error) {
+	if len(record) > 2*message.MaxPayloadBytes { // even without its indentation
+		return e, fmt.Errorf("record of %s: at most %s are allowed",
+			message.Size(len(record)), message.Size(message.MaxPayloadBytes))
+	}
+
+	var fields object
+	if err := json.Unmarshal(record, &fields); err != nil {
+		if errors.Is(err, errNoObject) {
+			return e, errNoObject
+		}
+		return e, explainJSON(record, err)
+	}
+	if e.Topic, err = t.fill(fields); err != nil {
+		return e, err
+	}
+
+	payload := jsontext.Value(bytes.Clone(record))
+	if err := payload.Compact(); err != nil {
+		return e, err
+	}
+	e.Payload = payload
+	return e, check(e.Message)
+}
+
+// object has the fields of a record in order.
+type object struct {
+	names  []string
+	values []jsontext.Value
+}
+
+var errNoObject = errors.New(`this is no JSON object: want a record such as {"account": "alice"}`)
+
+func (o *object) UnmarshalJSONFrom(d *jsontext.Decoder) error {
+	if first, err := d.ReadToken(); err != nil {
+		return err
+	} else if first.Kind() != '{' {
+		return errNoObject
+	}
+
+	for {
+		name, err := d.ReadToken()
+		if err != nil || name.Kind() == '}' {
+			return err
+		}
+		o.names = append(o.names, name.String())
+
+		value, err := d.ReadValue()
+		if err != nil {
+			return err
+		}
+		o.values = append(o.values, value.Clone())
+	}
+}
+
+// fill returns the topic of a record.
+func (t *Template) fill(record object) (string, error) {
+	if err := t.checkFields(record.names); err != nil {
+		return "", err
+	}
+
+	name := t.texts[0]
+	for i, field := range t.fields {
+		value := record.values[find(record.names, field)]
+		switch value.Kind() {
+		case '{', '[', 'n':
+			return "", fmt.Errorf("the field %q is %.40s, but --topic needs a text or a number", field, value)
+		case '"':
+			value, _ = jsontext.AppendUnquote(nil, value) // the decoder has checked it
+		}
+		if err := checkName(field, string(value)); err != nil {
+			return "", err
+		}
+		name += Level(value) + t.texts[i+1]
+	}
+	return name, nil
+}
+
+// checkName refuses a value that would give a topic which looks like another one.
+func checkName(field, value string) error {
+	switch {
+	case value == "":
+		return fmt.Errorf("the field %q is empty, so there is no topic: fill it in", field)
+	case value != strings.TrimSpace(value):
+		return fmt.Errorf("the field %q is %.80q, so its topic would look like another one: remove the blanks", field, value)
+	}
+	return nil
+}
+
+// Level returns the level that stands for a key. It percent-encodes what a level can't have, and the percent sign.
+// So different keys get different levels. No encoded key is "%null" or "%empty".
+func Level(key []byte) string {
+	switch {
+	case key == nil:
+		return "%null"
+	case len(key) == 0:
+		return "%empty"
+	}
+
+	var level []byte
+	for rest := key; len(rest) > 0; {
+		r, size := utf8.DecodeRune(rest)
+		forbidden := r == utf8.RuneError || unicode.IsControl(r) || strings.ContainsRune("%/*\ufeff", r)
+		reserved := len(level) == 0 && r == '_'
+		wildcard := size == len(rest) && topic.ForeignWildcard(string(key))
+
+		for _, b := range rest[:size] {
+			if forbidden || reserved || wildcard {
+				level = fmt.Appendf(level, "%%%02X", b)
+			} else {
+				level = append(level, b)
+			}
+		}
+		rest = rest[size:]
+	}
+	return string(level)
+}
