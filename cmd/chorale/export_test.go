@@ -12,6 +12,7 @@ import (
 	"testing"
 
 	"chorale/client"
+	"chorale/cmd/internal/messagefile"
 	"chorale/node/choraletest"
 
 	"github.com/parquet-go/parquet-go"
@@ -53,11 +54,12 @@ func fileOf(format string, messages []client.Message) []byte {
 	return file.Bytes()
 }
 
-func entriesIn(format string, file []byte) entries {
-	if format == formatParquet {
-		return parquetEntries(bytes.NewReader(file), int64(len(file)))
+func entriesIn(file []byte) messagefile.Entries {
+	f, err := messagefile.Open(io.NewSectionReader(bytes.NewReader(file), 0, int64(len(file))), messagefile.Options{})
+	if err != nil {
+		return func(yield func(messagefile.Entry, error) bool) { yield(messagefile.Entry{}, err) }
 	}
-	return jsonEntries(bytes.NewReader(file))
+	return f.Entries
 }
 
 func TestFormatsRoundTrip(t *testing.T) {
@@ -66,7 +68,7 @@ func TestFormatsRoundTrip(t *testing.T) {
 		format := rapid.SampledFrom([]string{formatJSON, formatParquet}).Draw(t, "format")
 		messages := rapid.SliceOfN(randomMessage, 0, 40).Draw(t, "messages")
 		n := 0
-		for e, err := range entriesIn(format, fileOf(format, messages)) {
+		for e, err := range entriesIn(fileOf(format, messages)) {
 			if err != nil || content(e.Message) != content(messages[n]) {
 				t.Fatalf("message %d: got %s and %v, want %s", n+1, content(e.Message), err, content(messages[n]))
 			}
@@ -164,9 +166,9 @@ func TestParseJSONErrors(t *testing.T) {
 		`{"event": "error", "code": "EXPIRED"}`:                    "may be missing",
 		`{"event": "signup", "user": 7}`:                           `unknown event "signup"`,
 		`{"event": "paid", "topic": "a", "payload": ""}`:           `unknown event "paid"`,
-		`{"event": "progress", "tip_seq": 1}`:                      errNoMessage.Error(),
+		`{"event": "progress", "tip_seq": 1}`:                      messagefile.ErrNoMessage.Error(),
 	} {
-		if _, err := parseJSON([]byte(line)); !strings.Contains(fmt.Sprint(err), want) {
+		if _, err := messagefile.ParseLine([]byte(line)); !strings.Contains(fmt.Sprint(err), want) {
 			t.Errorf("%s: got %v, want %q", line, err, want)
 		}
 	}
@@ -179,7 +181,7 @@ func TestParquetOfOthers(t *testing.T) {
 		t.Fatal(err)
 	}
 	var got []string
-	for e, err := range entriesIn(formatParquet, file) {
+	for e, err := range entriesIn(file) {
 		got = append(got, fmt.Sprint(content(e.Message), " ", err))
 	}
 	want := []string{
@@ -221,7 +223,7 @@ func TestParquetKeepsHeaders(t *testing.T) {
 		"repeated": parquetWith([]header{{"k", "v"}}),
 		"old list": parquetWith(oldList{[]item{{header{"k", "v"}}}}),
 	} {
-		for e, err := range entriesIn(formatParquet, file) {
+		for e, err := range entriesIn(file) {
 			if got := content(e.Message); got != `"a" [{"k" "v"}] "text"` && !strings.Contains(fmt.Sprint(err), "headers") {
 				t.Errorf("%s: got %s and %v", form, got, err)
 			}
@@ -233,14 +235,13 @@ func TestParquetKeepsHeaders(t *testing.T) {
 func FuzzParseJSON(f *testing.F) {
 	f.Add(`{"topic":"a","headers":[{"key_base64":"/w==","value":""}],"payload":"x\u0000"}`)
 	f.Fuzz(func(t *testing.T, line string) {
-		e, err := parseJSON([]byte(line))
+		m, err := messagefile.ParseLine([]byte(line))
 		if err != nil {
 			return
 		}
-		m := e.Message
-		again, err := parseJSON(fileOf(formatJSON, []client.Message{m}))
-		if err != nil || content(again.Message) != content(m) {
-			t.Fatalf("%s has become %s: %v", content(m), content(again.Message), err)
+		again, err := messagefile.ParseLine(fileOf(formatJSON, []client.Message{m}))
+		if err != nil || content(again) != content(m) {
+			t.Fatalf("%s has become %s: %v", content(m), content(again), err)
 		}
 	})
 }

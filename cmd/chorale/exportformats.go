@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"chorale/client"
+	"chorale/cmd/internal/messagefile"
 
 	"github.com/parquet-go/parquet-go"
 	"github.com/parquet-go/parquet-go/encoding/thrift"
@@ -178,6 +179,6 @@ func (p *parquetWriter) Close() error {
 		return err
 	}
 	footer = binary.LittleEndian.AppendUint32(footer, uint32(len(footer)))
-	_, err = p.out.Write(append(footer, parquetMagic...))
+	_, err = p.out.Write(append(footer, messagefile.ParquetMagic...))
 	return err
 }

@@ -1,24 +1,22 @@
 package main
 
 import (
-	"bytes"
 	"cmp"
 	"context"
 	"crypto/sha256"
 	"errors"
 	"fmt"
 	"io"
-	"math"
 	"os"
-	"regexp"
 	"strings"
 	"time"
+	"unicode/utf8"
 
 	"chorale/api"
 	"chorale/client"
-	"chorale/client/admin"
 	"chorale/client/respell"
 	"chorale/cmd/internal/cli"
+	"chorale/cmd/internal/messagefile"
 	"chorale/internal/topic"
 	"chorale/internal/tsv"
 
@@ -32,28 +30,35 @@ import (
 // A message that the cluster refuses uses up its number too, so the next run would skip it and report success. To
 // prevent that, the import leaves a mark: it uses a number of a second producer, the marker, which later runs check.
 
-const importLong = `Publish the messages of a file that chorale export or chorale subscribe --json has written:
-Parquet, or JSON lines that are plain or compressed with gzip or zstd. The messages keep their
-order, topics, headers and payloads. They get new seqs and times, and keep their original time in
-the header chorale-original-time. Chorale's own topics, such as the audit log, are left out.
+const importLong = `Publish the messages of a file: Parquet, JSON lines, a JSON array, or CSV or TSV with a header.
+The command recognizes the format by the content. Text can be UTF-8 or UTF-16, and compressed
+with gzip or zstd.
 
-Other programs can write such a file, too. Each line or row needs a topic and a payload:
+Each line or row needs a topic and a payload, as chorale export and subscribe --json write them:
 
   {"topic": "app/orders/7", "headers": [{"key": "type", "value": "paid"}], "payload": "hello"}
+
+The messages keep their order, topics, headers and payloads. They get new seqs and times, and keep
+their original time in the header chorale-original-time. Chorale's own topics, such as the audit
+log, are left out.
+
+--topic TEMPLATE imports records with fields of their own. Each becomes a JSON payload, and its
+fields fill the placeholders of a template such as 'bank/{account}'. A value becomes one level of
+the name, percent-encoded if necessary. The cells of CSV stay text, so 007 becomes "007".
+
+The command first checks the whole file. It stores nothing if a line is malformed, or exceeds the
+payload limit, the topic limit or your token's rights. Use --skip-bad to leave out malformed
+lines. The import still fails if all lines are malformed.
 
 An import is idempotent: you can interrupt and repeat it, and each message is stored once, even
 if you continue on another machine or compress the file differently. For this deduplication, the
 cluster identifies the input by its hash, and remembers for each token how many of its messages
-are stored. So continue with the same token. To store the same messages a second time on purpose,
-choose a new --name. Input from stdin ("-") is read completely before the import starts.
+are stored. So continue with the same token. To store the same messages a second time, such as
+after a deletion, choose a new --name. Input from stdin ("-") is read completely before the import
+starts.
 
-If a line is malformed, nothing is imported. Use --skip-bad to leave such lines out. The import
-still fails if all lines are malformed.
-
-If a line would exceed the cluster's topic limit, the import stops before that line. Raise the
-limit, and repeat the import. If a quota refuses lines, a repeated import doesn't try those lines
-again: it stores the remaining ones, and then exits with an error. Publish the refused lines with
-"chorale publish".
+If a quota refuses lines, a repeated import doesn't try those lines again: it stores the remaining
+ones, and then exits with an error. Publish the refused lines with "chorale publish".
 
 --kafka TEMPLATE migrates a Kafka topic. The command then reads the output of kcat -J, and stores
 the records as they arrive. TEMPLATE gives the Chorale topic of each record, and can contain
@@ -75,6 +80,7 @@ The command pads each payload with generated text to the size in column 3, but n
 It stores the lines up to the first malformed one.`
 
 const importExample = `  chorale import orders.parquet
+  chorale import transfers.csv --topic 'bank/{account}'
   chorale export 'config/**' | chorale import - --context staging
   kcat -C -b kafka:9092 -t orders -J -e -X auto.offset.reset=error |
     chorale import - --kafka 'shop/orders/{key}'
@@ -91,6 +97,9 @@ type importCmd struct {
 	json    bool
 	timeout time.Duration
 
+	template  string // of --topic
+	separator string
+
 	kafka       string // the template
 	checkpoints string
 }
@@ -99,7 +108,7 @@ func newImportCmd() *cobra.Command {
 	p := importCmd{cap: defaultSampleCap, timeout: time.Minute}
 	cmd := &cobra.Command{
 		Use:     "import FILE|-",
-		Short:   "Publish an export or a Kafka topic, with deduplication",
+		Short:   "Publish a file or a Kafka topic, with deduplication",
 		Long:    importLong,
 		Example: importExample,
 		Args:    cobra.ExactArgs(1),
@@ -109,6 +118,8 @@ func newImportCmd() *cobra.Command {
 	p.AddFlags(cmd)
 	f := cmd.Flags()
 	f.StringVar(&p.name, "name", "", "use a new `name` to import the same input a second time")
+	f.StringVar(&p.template, "topic", "", "store records as JSON payloads; `template` names the topics")
+	f.StringVar(&p.separator, "separator", "", "the `character` between the cells of CSV, if the header is ambiguous")
 	f.BoolVar(&p.sample, "sample", false, "make test data from a TSV file of times, topics and sizes")
 	f.Var(&p.cap, "cap", "with --sample, pad payloads up to this size")
 	f.StringVar(&p.kafka, "kafka", "", "import Kafka records from kcat -J; `template` names the topics")
@@ -117,6 +128,11 @@ func newImportCmd() *cobra.Command {
 	f.BoolVar(&p.json, "json", false, "print what was stored as a JSON object")
 	p.Connection.Timeout = &p.timeout
 	f.Var(cli.PositiveDuration(&p.timeout), "timeout", "give up if no message is acknowledged for this long")
+
+	for _, format := range []string{"sample", "kafka"} {
+		cmd.MarkFlagsMutuallyExclusive("topic", format)
+		cmd.MarkFlagsMutuallyExclusive("separator", format)
+	}
 	return cmd
 }
 
@@ -130,6 +146,10 @@ func (p *importCmd) run(cmd *cobra.Command, c *client.Client, args []string) err
 	if cmd.Flags().Changed("checkpoints") {
 		return cli.Usagef("--checkpoints only applies to the output of kcat: add --kafka")
 	}
+	options, err := p.fileOptions(cmd)
+	if err != nil {
+		return err
+	}
 
 	file, err := openText(cmd, args[0])
 	if err != nil {
@@ -137,53 +157,72 @@ func (p *importCmd) run(cmd *cobra.Command, c *client.Client, args []string) err
 	}
 	defer file.Close()
 
-	source, err := p.entriesOf(file)
+	run := importRun{importCmd: p, bar: cli.NewProgress(cmd.ErrOrStderr(), 0, "checked")}
+	run.names = run.namesIn(cmd, c)
+	defer run.names.Close(cmd.Context())
+
+	plan, err := run.prepare(cmd, c, file.content, options)
+	run.bar.Close()
 	if err != nil {
 		return fmt.Errorf("%s: %w", args[0], err)
 	}
-	id, most, err := p.survey(cmd, file, source)
-	if err != nil {
-		return fmt.Errorf("%s: %w", args[0], err)
+	return run.store(cmd, c, plan)
+}
+
+func (p *importCmd) fileOptions(cmd *cobra.Command) (o messagefile.Options, err error) {
+	if cmd.Flags().Changed("separator") {
+		o.Separator, _ = utf8.DecodeRuneInString(p.separator)
+		if string(o.Separator) != p.separator || strings.ContainsAny(p.separator, "\"\r\n\ufffd") {
+			return o, cli.Usagef("--separator %q: want one character, such as ';'", p.separator)
+		}
+	}
+	if cmd.Flags().Changed("topic") {
+		if o.Topic, err = messagefile.ParseTemplate(p.template); err != nil {
+			return o, cli.Usagef("--topic: %v", err)
+		}
+	}
+	return o, nil
+}
+
+// store publishes what earlier runs haven't stored. It succeeds only if the cluster then has the whole file.
+func (r *importRun) store(cmd *cobra.Command, c *client.Client, plan importPlan) error {
+	ctx := cmd.Context()
+	if plan.Note != "" {
+		fmt.Fprintln(cmd.ErrOrStderr(), "chorale:", plan.Note)
 	}
 
-	before, err := lastNumber(cmd.Context(), c, id)
-	if err != nil {
-		return err
-	}
-	fits, err := topicBudget(cmd.Context(), c, most)
-	if err != nil {
-		return err
-	}
-
-	lines := most.Topics
-	run := importRun{importCmd: p, before: before, fits: fits, bar: cli.NewProgress(cmd.ErrOrStderr(), lines, "messages")}
+	r.bar = cli.NewProgress(cmd.ErrOrStderr(), plan.most.Topics, "messages")
 	pub, err := newPublisher(cmd, c, client.PublisherOptions{
-		Producer: id, FirstNumber: before + 1, GiveUpAfter: p.timeout, OnWait: run.onWait(cmd),
+		Producer: plan.id, FirstNumber: r.before + 1, GiveUpAfter: r.timeout, OnWait: r.onWait(cmd),
 	})
 	if err != nil {
 		return err
 	}
 
-	run.names = run.namesIn(cmd, c)
-	defer run.names.Close(cmd.Context())
-
-	run.bar.Add(int(before))
+	r.bar.Add(int(r.before))
 	begun := time.Now()
-	err = run.publish(cmd.Context(), pub, source)
-	run.bar.Close()
-	reported := run.report(cmd, time.Since(begun)) // after an error, too
+	err = r.publish(cmd, pub, plan.Entries)
+	r.bar.Close()
+	reported := r.report(cmd, time.Since(begun)) // after an error, too
 
-	if run.refusedTopic != "" {
-		return errors.Join(err, markIncomplete(cmd.Context(), c, id, run.refusedTopic, p.timeout))
+	if r.stored > 0 && !r.sample && (plan.malformed || r.refusedTopic != "") {
+		first := plan.first[0]
+		err = errors.Join(err, mark(context.WithoutCancel(ctx), c, first.marker, first.topic, r.timeout))
 	}
-	if err != nil || before == 0 {
-		return cmp.Or(err, run.checkReadAny(), reported)
+	if r.refusedTopic != "" {
+		return errors.Join(err, mark(ctx, c, markerOf(plan.id), r.refusedTopic, r.timeout))
+	}
+	if err != nil || r.before == 0 {
+		return cmp.Or(err, r.checkReadAny(), reported)
 	}
 
-	marks, err := lastNumber(cmd.Context(), c, markerOf(id))
-	if marks > 0 {
+	marks, err := lastNumber(ctx, c, markerOf(plan.id))
+	switch {
+	case marks > 0:
 		err = errors.New("the import is incomplete: the cluster has refused lines of an earlier run. They are missing, " +
 			"although the summary counts them as stored before. Use chorale publish for them")
+	case err == nil:
+		err = r.checkKept(ctx, c)
 	}
 	return cmp.Or(err, reported)
 }
@@ -194,34 +233,43 @@ func markerOf(id client.ProducerID) client.ProducerID {
 	return client.ProducerID(sum[:])
 }
 
-// markIncomplete uses a number of the import's marker. The message has a condition that can't hold, so it isn't stored.
-func markIncomplete(
-	ctx context.Context, c *client.Client, id client.ProducerID, name string, limit time.Duration,
-) error {
-	pub, err := c.Publisher(client.PublisherOptions{Producer: markerOf(id), GiveUpAfter: limit})
+// probe returns a message with a condition that can't hold. The refusal tells the last seq of the topic.
+func probe(name string) client.Message {
+	return client.Message{Topic: name, ExpectedLastSeq: new(uint64(1 << 62))}
+}
+
+// mark uses a number of a marker, without storing a message.
+func mark(ctx context.Context, c *client.Client, marker client.ProducerID, name string, limit time.Duration) error {
+	pub, err := c.Publisher(client.PublisherOptions{Producer: marker, GiveUpAfter: limit})
 	if err != nil {
 		return err
 	}
 	defer pub.Close(ctx)
 
-	_, err = pub.Publish(ctx, client.Message{Topic: name, ExpectedLastSeq: new(uint64(1 << 62))}).Wait(ctx)
+	_, err = pub.Publish(ctx, probe(name)).Wait(ctx)
 	if errors.As(err, new(*client.ConditionError)) {
 		return nil
 	}
-	return fmt.Errorf("couldn't record that lines were refused, so a repeated import may not report them as missing: %w",
+	return fmt.Errorf("couldn't record that lines were left out, so a repeated import may not report them as missing: %w",
 		err)
 }
 
+// inputFile is an input that can be read several times.
+type inputFile struct {
+	io.Closer
+	content *io.SectionReader
+}
+
 // openText opens the named file. It copies "-" (stdin) or a pipe to a temporary file, because the input is read twice.
-func openText(cmd *cobra.Command, name string) (*os.File, error) {
+func openText(cmd *cobra.Command, name string) (inputFile, error) {
 	in := cmd.InOrStdin()
 	if name != "-" {
 		f, err := os.Open(name)
 		if err != nil {
-			return nil, &cli.UsageError{Err: err}
+			return inputFile{}, &cli.UsageError{Err: err}
 		}
-		if _, err := f.Seek(0, io.SeekStart); err == nil {
-			return f, nil
+		if size, err := f.Seek(0, io.SeekEnd); err == nil {
+			return inputFile{f, io.NewSectionReader(f, 0, size)}, nil
 		}
 		defer f.Close()
 		in = f
@@ -229,156 +277,23 @@ func openText(cmd *cobra.Command, name string) (*os.File, error) {
 
 	f, err := os.CreateTemp("", "chorale-import-")
 	if err != nil {
-		return nil, err
+		return inputFile{}, err
 	}
-	_, err = io.Copy(f, cli.Interruptible(cmd.Context(), in))
-	return f, errors.Join(err, os.Remove(f.Name()))
+	size, err := io.Copy(f, cli.Interruptible(cmd.Context(), in))
+	return inputFile{f, io.NewSectionReader(f, 0, size)}, errors.Join(err, os.Remove(f.Name()))
 }
 
-// fromStart returns a reader of the whole file.
-func fromStart(f *os.File) io.Reader { return io.NewSectionReader(f, 0, math.MaxInt64) }
-
-// entriesOf returns the messages of a file. Each loop over the result starts at the beginning.
-func (p *importCmd) entriesOf(f *os.File) (entries, error) {
-	if p.sample {
-		return func(yield func(entry, error) bool) { sampleEntries(fromStart(f), int64(p.cap))(yield) }, nil
-	}
-	return exportEntries(f)
-}
-
-var errSampleStream = cli.Usagef("this is a sample stream, not an export: to generate messages from it, add --sample")
-
-// exportEntries recognizes the format of an export. Each loop over the result starts at the beginning.
-func exportEntries(f *os.File) (entries, error) {
-	info, err := f.Stat()
-	if err != nil {
-		return nil, err
-	}
-	text, err := tsv.Decompress(fromStart(f))
-	if err != nil {
-		return nil, err
-	}
-	defer text.Close()
-
-	head, _ := io.ReadAll(io.LimitReader(text, 512)) // the loop reports a damaged file
-	switch {
-	case bytes.HasPrefix(head, []byte(parquetMagic)):
-		return parquetEntries(f, info.Size()), nil
-	case textOutput.Match(head):
-		return nil, cli.Usagef("this is the text output of chorale subscribe, which has no headers: use chorale export")
-	case kcatOutput.Match(head):
-		return nil, cli.Usagef("this is the output of kcat: to import it, add --kafka with a template such as 'orders/{key}'")
-	case sampleStream.Match(head):
-		return nil, errSampleStream
-	}
-	return func(yield func(entry, error) bool) { jsonEntries(fromStart(f))(yield) }, nil
-}
-
-var (
-	textOutput   = regexp.MustCompile(`^\d+\t\d{4}-\d\d-\d\dT`)
-	kcatOutput   = regexp.MustCompile(`^\{"topic":"[^"]*","partition":`)
-	sampleStream = regexp.MustCompile(`^\d+\t`)
-)
-
-// survey reads the file to the end, so that damage is found before anything is sent. It returns a producer ID
-// derived from the hash of the text, and what the import would use of the topic limit if each message had a new topic.
-func (p *importCmd) survey(
-	cmd *cobra.Command, f *os.File, source entries,
-) (id client.ProducerID, most topic.Usage, err error) {
-	text, err := tsv.Decompress(fromStart(f))
-	if err != nil {
-		return id, most, err
-	}
-	defer text.Close()
-
-	hash := sha256.New()
-	if p.name != "" {
-		fmt.Fprintf(hash, "%q", p.name)
-	}
-	if _, err := io.Copy(hash, cli.Interruptible(cmd.Context(), text)); err != nil {
-		return id, most, err
-	}
-	copy(id[:], hash.Sum(nil))
-
-	if p.sample {
-		source = sampleEntries(fromStart(f), 0) // counting needs no payloads
-	}
-	bar := cli.NewProgress(cmd.ErrOrStderr(), 0, "checked")
-	defer bar.Close()
-
-	partitions := partitionSet{}
-	for line, err := range source {
-		switch malformed := errors.As(err, new(*tsv.LineError)); {
-		case err == nil:
-			most = most.With(line.Topic, partitions.add(line.Topic))
-			bar.Add(1)
-		case !malformed:
-			return id, most, err
-		case !p.skipBad && !p.sample: // a repaired file has another hash, so its first lines would be stored twice
-			return id, most, fmt.Errorf("%w\nNothing was imported. Use --skip-bad to leave such lines out", err)
-		}
-		if err := cmd.Context().Err(); err != nil {
-			return id, most, err
-		}
-	}
-	return id, most, nil
-}
-
-// partitionSet holds the names of partitions.
-type partitionSet map[string]bool
-
-// add adds the partition of a topic, and reports whether it is new.
-func (s partitionSet) add(name string) bool {
-	partition := topic.Partition(name)
-	if s[partition] {
-		return false
-	}
-	s[strings.Clone(partition)] = true // the name may be a part of a long line
-	return true
-}
-
-// topicUsage returns how much of its topic limit a cluster uses.
-func topicUsage(s *api.GetStatusResponse) topic.Usage {
-	return topic.Usage{Topics: int64(s.GetTopics()), NameBytes: int64(s.GetTopicNameBytes())}
-}
-
-// topicBudget returns a function that reports whether a topic fits within the topic limit. The function counts each
-// new topic that it gets. The import must check the limit before it sends a line. Otherwise the cluster would refuse
-// the line but still record its number, and the next run would skip that line.
-func topicBudget(ctx context.Context, c *client.Client, most topic.Usage) (func(string) bool, error) {
-	status, err := admin.New(c).Status(ctx, "")
-	limit := int64(status.GetSettings().GetTopicLimit())
-	used := topicUsage(status)
-	atWorst := topic.Usage{Topics: used.Topics + most.Topics, NameBytes: used.NameBytes + most.NameBytes}
-	if err != nil || limit == 0 || atWorst.Counted() <= limit {
-		return func(string) bool { return true }, err
-	}
-
-	known, partitions := map[string]bool{}, partitionSet{}
-	for t, err := range c.Topics(ctx) {
-		if err != nil {
-			return nil, err
-		}
-		known[t.Name] = true
-		partitions.add(t.Name)
-	}
-
-	return func(name string) bool {
-		if !known[name] {
-			used = used.With(name, partitions.add(name))
-			known[name] = used.Counted() <= limit
-		}
-		return known[name]
-	}, nil
-}
+// maxNamedLines is how many skipped lines an import names. It only counts the others.
+const maxNamedLines = 10
 
 // importRun is the state of one import. Lines are numbered from 1, and malformed lines get no number.
 type importRun struct {
 	*importCmd
 	bar    *cli.Progress
-	fits   func(topic string) bool
+	unit   string // what the numbers of the entries count
 	names  *respell.Names
-	before uint64 // lines that earlier runs have stored
+	before uint64            // lines that earlier runs have stored
+	counts map[string]uint64 // messages by topic, if an earlier run has stored some
 
 	skipped      uint64 // malformed lines
 	reserved     uint64 // messages that stay in their cluster, such as those of the audit log
@@ -407,16 +322,30 @@ func (r *importRun) namesIn(cmd *cobra.Command, c *client.Client) *respell.Names
 }
 
 // respell gives a message the name that its topic can have in the cluster.
-func (r *importRun) respell(ctx context.Context, e *entry) error {
+func (r *importRun) respell(ctx context.Context, e *messagefile.Entry) error {
 	name, firstChange, err := r.names.InTarget(ctx, e.Topic)
 	if err != nil {
-		return fmt.Errorf("line %d: %w", e.number, err)
+		return r.at(e.Number, err)
 	}
 	if firstChange {
 		r.respelled++
 	}
 	e.Topic = name
 	return nil
+}
+
+// at adds the place in the file to an error.
+func (r *importRun) at(number uint64, err error) error {
+	return fmt.Errorf("%s %d: %w", r.unit, number, err)
+}
+
+// skip counts a malformed line, and names the first ones.
+func (r *importRun) skip(cmd *cobra.Command, why error) {
+	r.skipped++
+	if r.skipped <= maxNamedLines {
+		r.bar.Close()
+		fmt.Fprintln(cmd.ErrOrStderr(), "chorale: skipped", why)
+	}
 }
 
 // checkReadAny fails if --skip-bad has left out every line. The input then probably has another format.
@@ -437,11 +366,11 @@ func (r *importRun) countStored(payloadBytes int, hasTime bool) {
 }
 
 // publish sends the lines that aren't stored yet. It stops at the first error, and waits for the messages in flight.
-func (r *importRun) publish(ctx context.Context, pub *publisher, source entries) error {
-	ctx, stop := context.WithCancelCause(ctx)
+func (r *importRun) publish(cmd *cobra.Command, pub *publisher, source messagefile.Entries) error {
+	ctx, stop := context.WithCancelCause(cmd.Context())
 	defer stop(nil)
 
-	err := r.send(ctx, stop, pub, source)
+	err := r.send(ctx, stop, cmd, pub, source)
 	closed := pub.finish(ctx)
 	if cause := context.Cause(ctx); cause != nil {
 		return cause
@@ -449,14 +378,18 @@ func (r *importRun) publish(ctx context.Context, pub *publisher, source entries)
 	return cmp.Or(err, closed)
 }
 
-func (r *importRun) send(ctx context.Context, stop context.CancelCauseFunc, pub *publisher, source entries) error {
+func (r *importRun) send(
+	ctx context.Context, stop context.CancelCauseFunc, cmd *cobra.Command, pub *publisher, source messagefile.Entries,
+) error {
 	number := uint64(0)
+	r.counts = map[string]uint64{}
 	for line, err := range source {
-		if errors.As(err, new(*tsv.LineError)) {
+		if bad, ok := errors.AsType[*tsv.LineError](err); ok {
+			err = r.at(bad.Number, errors.New(bad.Reason))
 			if !r.skipBad {
 				return fmt.Errorf("%w\nUse --skip-bad to leave such lines out", err)
 			}
-			r.skipped++
+			r.skip(cmd, err)
 			continue
 		}
 		if err != nil {
@@ -468,20 +401,19 @@ func (r *importRun) send(ctx context.Context, stop context.CancelCauseFunc, pub 
 		}
 
 		number++
+		if r.before > 0 {
+			r.counts[strings.Clone(line.Topic)]++ // the name may be a part of a long line
+		}
 		if number <= r.before {
 			continue
 		}
 		if err := r.respell(ctx, &line); err != nil {
 			return err
 		}
-		if !r.fits(line.Topic) {
-			return fmt.Errorf("line %d: %w\nThen repeat the import: it continues with this line",
-				line.number, client.ErrTooManyTopics)
-		}
 
 		// Every export must be importable, even if a message's headers are at their limit.
-		hasTime := line.time != ""
-		if headers := line.headersWithTime(); checkHeaderLimits(headers) == nil {
+		hasTime := line.Time != ""
+		if headers := headersWithTime(line); checkHeaderLimits(headers) == nil {
 			line.Headers = headers
 		} else {
 			hasTime = false
@@ -491,23 +423,23 @@ func (r *importRun) send(ctx context.Context, stop context.CancelCauseFunc, pub 
 		// The callback uses these copies, so that it doesn't keep the payload.
 		size := len(line.Payload)
 		name := line.Topic
-		place := line.number
+		place := line.Number
 		err = pub.PublishFunc(ctx, line.Message, func(_ client.Ack, err error) {
-			// ErrTooManyTopics means that the topics or the limit have changed since topicBudget.
+			// ErrTooManyTopics means that the topics or the limit have changed since checkTopicLimit.
 			if errors.Is(err, client.ErrTooManyTopics) || errors.Is(err, client.ErrStorageFull) {
 				r.refusedTopic = name
 				err = fmt.Errorf("%w\nRepeating the import skips this line and any later refused lines, "+
 					"and counts them as stored. Use chorale publish for them", err)
 			}
 			if err != nil {
-				stop(fmt.Errorf("line %d: %w", place, err))
+				stop(r.at(place, err))
 				return
 			}
 
 			r.countStored(size, hasTime)
 		})
 		if err != nil {
-			return fmt.Errorf("line %d: %w", line.number, err)
+			return r.at(line.Number, err)
 		}
 	}
 	return nil

@@ -208,14 +208,17 @@ func TestImportStopsBeforeLongNames(t *testing.T) {
 	}
 
 	runAt(t, r.cluster, nil, "settings", "set", "topic-limit", "1000")
-	r.imports(strings.NewReader(lines.String()), "^exit 1.*topic limit.*continues with this line")
-	r.imports(strings.NewReader(lines.String()), "^exit 1.* 0 messages stored.*continues with this line")
+	r.imports(strings.NewReader(lines.String()), "^exit 1.*line \\d+: .*topic limit.*Nothing was imported")
+	r.wantPayloads("long/**", "")
+
+	run([]string{"publish", "--addr", r.cluster.Addresses()[0]}, strings.NewReader(lines.String()), io.Discard, io.Discard)
 	status := fmt.Sprint(runAt(t, r.cluster, nil, "status"))
 	if !strings.Contains(status, "the topic limit counts them as") {
 		t.Errorf("the status doesn't explain the refusal:\n%s", status)
 	}
 
-	runAt(t, r.cluster, nil, "settings", "set", "topic-limit", "10000")
+	runAt(t, r.cluster, nil, "delete", "long/**", "--yes")
+	runAt(t, r.cluster, nil, "settings", "set", "topic-limit", "100000")
 	r.imports(strings.NewReader(lines.String()), "^exit 0")
 	if got := len(r.messages("long/**")); got != 600 {
 		t.Errorf("%d messages are stored", got)

@@ -16,6 +16,7 @@ import (
 	"chorale/client/admin"
 	"chorale/cmd/internal/cli"
 	"chorale/cmd/internal/kcat"
+	"chorale/cmd/internal/messagefile"
 	"chorale/internal/human"
 	"chorale/internal/message"
 	"chorale/internal/topic"
@@ -34,9 +35,6 @@ const (
 	kafkaBatchMessages = 4096
 	kafkaBatchDelay    = time.Second // each batch leaves a checkpoint with all partitions, however few records it has
 )
-
-// maxNamedLines is how many skipped lines an import names. It only counts the others.
-const maxNamedLines = 10
 
 // kafkaImport is the state of one import from Kafka.
 type kafkaImport struct {
@@ -57,7 +55,7 @@ type kafkaSource struct {
 	checkpointTopic string
 	checkpointSeq   uint64
 	progress        *kcat.Progress // includes the pending messages
-	pending         []entry
+	pending         []messagefile.Entry
 	policyChecked   bool // this run has called keepLastCheckpoint
 }
 
@@ -98,7 +96,7 @@ func (p *importCmd) runKafka(cmd *cobra.Command, c *client.Client, file string) 
 	}
 	k.payloadLimit = cmp.Or(int(status.GetSettings().GetPayloadLimit()), message.MaxPayloadBytes)
 
-	k.importRun = importRun{importCmd: p, bar: cli.NewProgress(cmd.ErrOrStderr(), 0, "messages")}
+	k.importRun = importRun{importCmd: p, unit: "line", bar: cli.NewProgress(cmd.ErrOrStderr(), 0, "messages")}
 	k.publisher, err = newPublisher(cmd, c, client.PublisherOptions{GiveUpAfter: p.timeout, OnWait: k.onWait(cmd)})
 	if err != nil {
 		return err
@@ -139,13 +137,13 @@ func readKafkaLines(ctx context.Context, in io.Reader, out chan<- kafkaLine) {
 	defer text.Close()
 
 	lines := bufio.NewScanner(text)
-	lines.Buffer(make([]byte, 64<<10), maxJSONLineBytes)
+	lines.Buffer(make([]byte, 64<<10), messagefile.MaxLineBytes)
 	number := uint64(0)
 	for ctx.Err() == nil && lines.Scan() {
 		number++
 		if len(bytes.TrimSpace(lines.Bytes())) > 0 {
 			record, err := kcat.Parse(lines.Bytes())
-			send(kafkaLine{record, number, malformed(number, err)})
+			send(kafkaLine{record, number, messagefile.Malformed(number, err)})
 		}
 	}
 	if err := lines.Err(); err != nil {
@@ -192,11 +190,7 @@ func (k *kafkaImport) storeLine(ctx context.Context, line kafkaLine) error {
 	case err == nil:
 		return nil
 	case bad && k.skipBad:
-		k.skipped++
-		if k.skipped <= maxNamedLines {
-			k.bar.Close()
-			fmt.Fprintln(k.cmd.ErrOrStderr(), "chorale: skipped", err)
-		}
+		k.skip(k.cmd, err)
 		return nil
 	case bad:
 		err = fmt.Errorf("%w\nThe earlier lines are stored, and you can repeat the import. "+
@@ -217,10 +211,10 @@ func (k *kafkaImport) add(ctx context.Context, line kafkaLine) error {
 
 	switch stored, err := source.progress.Has(line.Record); {
 	case errors.Is(err, kcat.ErrLeftOut):
-		return malformed(line.number, fmt.Errorf("%w. To start over, delete the imported topics and %s",
+		return messagefile.Malformed(line.number, fmt.Errorf("%w. To start over, delete the imported topics and %s",
 			err, source.checkpointTopic))
 	case errors.Is(err, kcat.ErrOutOfOrder):
-		return malformed(line.number, fmt.Errorf("offset %d of partition %d would be out of order: %w. "+
+		return messagefile.Malformed(line.number, fmt.Errorf("offset %d of partition %d would be out of order: %w. "+
 			"To start over, delete the imported topics and %s", line.Offset, line.Partition, err, source.checkpointTopic))
 	case err != nil:
 		return fmt.Errorf("line %d: %w. If the Kafka topic %s was created again or is in another cluster, "+
@@ -233,7 +227,7 @@ func (k *kafkaImport) add(ctx context.Context, line kafkaLine) error {
 
 	e, err := k.entryOf(line)
 	if err != nil {
-		return malformed(line.number, err)
+		return messagefile.Malformed(line.number, err)
 	}
 	if err := k.respell(ctx, &e); err != nil {
 		return err
@@ -246,16 +240,16 @@ func (k *kafkaImport) add(ctx context.Context, line kafkaLine) error {
 }
 
 // entryOf returns the message of a line. It checks the limits, because the cluster would refuse the whole atomic batch.
-func (k *kafkaImport) entryOf(line kafkaLine) (e entry, err error) {
-	e.number = line.number
+func (k *kafkaImport) entryOf(line kafkaLine) (e messagefile.Entry, err error) {
+	e.Number = line.number
 	if line.Time != kcat.NoTime {
-		e.time = formatOriginalTime(time.UnixMilli(line.Time))
+		e.Time = messagefile.FormatTime(time.UnixMilli(line.Time))
 	}
 	e.Message, err = k.template.Message(line.Record)
 	if err != nil {
 		return e, err
 	}
-	e.Headers = e.headersWithTime()
+	e.Headers = headersWithTime(e)
 
 	switch {
 	case strings.HasPrefix(e.Topic, k.checkpoints+"/"):
@@ -324,11 +318,11 @@ func (k *kafkaImport) flush(ctx context.Context) error {
 			continue
 		}
 		if err := k.commit(ctx, s); err != nil {
-			return fmt.Errorf("lines %d to %d: %w", s.pending[0].number, s.pending[len(s.pending)-1].number, err)
+			return fmt.Errorf("lines %d to %d: %w", s.pending[0].Number, s.pending[len(s.pending)-1].Number, err)
 		}
 
 		for _, e := range s.pending {
-			k.countStored(len(e.Payload), e.time != "")
+			k.countStored(len(e.Payload), e.Time != "")
 		}
 		s.pending = nil
 

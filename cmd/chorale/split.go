@@ -13,6 +13,7 @@ import (
 	"chorale/client"
 	"chorale/client/admin"
 	"chorale/cmd/internal/cli"
+	"chorale/cmd/internal/messagefile"
 	"chorale/compactor"
 	"chorale/compactor/layout"
 	"chorale/internal/disk"
@@ -154,18 +155,18 @@ func (p *splitCmd) ofFile(cmd *cobra.Command, path string) (c layout.Comparison,
 		about.Name = "stdin"
 	}
 
-	source, err := exportEntries(file)
+	source, err := messagefile.Open(file.content, messagefile.Options{})
 	switch {
-	case errors.Is(err, errSampleStream):
+	case errors.Is(err, messagefile.ErrSample):
 		payloadBytes := min(int64(p.cap), message.MaxPayloadBytes)
-		source = sampleEntries(fromStart(file), payloadBytes)
+		source = messagefile.Sample(file.content, payloadBytes)
 		about.Notes = []string{fmt.Sprintf("The sample's payloads are generated, up to %d bytes.", payloadBytes)}
 	case err != nil:
 		return c, fmt.Errorf("%s: %w", path, err)
 	case cmd.Flags().Changed("cap"):
 		return c, cli.Usagef("--cap only applies to a sample stream, and %s is an export: remove it", path)
 	}
-	return p.ofMessages(cmd, about, source)
+	return p.ofMessages(cmd, about, source.Entries)
 }
 
 // ofArticle compares the splits of the article's tree. By default, both get the same number of stores.
@@ -175,9 +176,9 @@ func (p *splitCmd) ofArticle(cmd *cobra.Command) (layout.Comparison, error) {
 	}
 
 	about := layout.History{Name: "The article's tree", Notes: layout.ArticleNotes, Example: layout.ArticleExample}
-	return p.ofMessages(cmd, about, func(yield func(entry, error) bool) {
+	return p.ofMessages(cmd, about, func(yield func(messagefile.Entry, error) bool) {
 		for name, draft := range layout.Generate(layout.ArticleTree) {
-			if !yield(entry{Message: client.Message{Topic: name, Payload: draft.Payload}}, nil) {
+			if !yield(messagefile.Entry{Message: client.Message{Topic: name, Payload: draft.Payload}}, nil) {
 				return
 			}
 		}
@@ -185,7 +186,9 @@ func (p *splitCmd) ofArticle(cmd *cobra.Command) (layout.Comparison, error) {
 }
 
 // ofMessages writes messages to temporary data files, and measures these. The history only needs its description.
-func (p *splitCmd) ofMessages(cmd *cobra.Command, h layout.History, source entries) (c layout.Comparison, err error) {
+func (p *splitCmd) ofMessages(
+	cmd *cobra.Command, h layout.History, source messagefile.Entries,
+) (c layout.Comparison, err error) {
 	dir, err := os.MkdirTemp("", "chorale-split")
 	if err != nil {
 		return c, err
@@ -219,7 +222,7 @@ func (p *splitCmd) ofMessages(cmd *cobra.Command, h layout.History, source entri
 }
 
 // appendEntries appends each message as a batch of its own. It leaves out Chorale's own topics.
-func appendEntries(ctx context.Context, builder *layout.Builder, source entries, bar *cli.Progress) error {
+func appendEntries(ctx context.Context, builder *layout.Builder, source messagefile.Entries, bar *cli.Progress) error {
 	for e, err := range source {
 		if err != nil {
 			return err

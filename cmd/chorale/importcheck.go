@@ -1,0 +1,359 @@
+package main
+
+import (
+	"cmp"
+	"context"
+	"crypto/sha256"
+	"errors"
+	"fmt"
+	"io"
+	"maps"
+	"slices"
+	"strings"
+
+	"chorale/api"
+	"chorale/client"
+	"chorale/client/admin"
+	"chorale/client/respell"
+	"chorale/cmd/internal/cli"
+	"chorale/cmd/internal/messagefile"
+	"chorale/internal/message"
+	"chorale/internal/topic"
+	"chorale/internal/tsv"
+
+	"github.com/spf13/cobra"
+	"golang.org/x/text/unicode/norm"
+)
+
+// This file has the checks by which an import stores all of a file, or nothing. If it stopped in the middle, the user
+// would repair the file. That changes the hash, so the first lines would be stored twice.
+//
+// With --skip-bad or a quota, an import does store only a part. It then leaves a mark that depends on its first
+// message. An import of a new file looks for the marks of its own first messages, and so recognizes a repaired file.
+
+// repairedLines is how many messages a repair can add before the first one of the old file, and still be recognized.
+const repairedLines = 10
+
+// importPlan is what an import knows after it has checked a file.
+type importPlan struct {
+	messagefile.File
+	id        client.ProducerID
+	most      topic.Usage // of the topic limit, if each message had a new topic
+	malformed bool        // some lines are skipped
+	first     []firstMessage
+
+	// The first and the last message that the cluster would refuse. Those that an earlier run has stored don't matter.
+	refusals []refusal
+}
+
+type firstMessage struct {
+	topic  string
+	marker client.ProducerID
+}
+
+type refusal struct {
+	number uint64 // of the message
+	why    error
+}
+
+// prepare checks a whole file against the cluster, and sets r.before.
+func (r *importRun) prepare(
+	cmd *cobra.Command, c *client.Client, file *io.SectionReader, o messagefile.Options,
+) (plan importPlan, err error) {
+	ctx := cmd.Context()
+	plan.File = messagefile.Sample(file, int64(r.cap))
+	surveyed := messagefile.Sample(file, 0) // its payloads are generated, so a smaller --cap continues without a repair
+	if !r.sample {
+		if plan.File, err = messagefile.Open(file, o); err != nil {
+			return plan, err
+		}
+		surveyed = plan.File
+	}
+	r.unit = plan.Unit
+
+	status, err := admin.New(c).Status(ctx, "")
+	if err != nil {
+		return plan, err
+	}
+	allows, err := publishRules(ctx, c, status)
+	if err != nil {
+		return plan, err
+	}
+	if err := r.survey(ctx, &plan, surveyed.Entries, allows); err != nil {
+		return plan, err
+	}
+
+	if plan.id, err = r.producerOf(ctx, file); err != nil {
+		return plan, err
+	}
+	if r.before, err = lastNumber(ctx, c, plan.id); err != nil {
+		return plan, err
+	}
+
+	for _, refused := range plan.refusals {
+		if refused.number > r.before {
+			return plan, r.notStored(refused.why)
+		}
+	}
+	if err := r.checkRepaired(ctx, c, plan); err != nil {
+		return plan, err
+	}
+	return plan, r.checkTopicLimit(ctx, c, status, plan.most, surveyed.Entries)
+}
+
+// notStored adds what the cluster has of the file to the reason for a refusal.
+func (r *importRun) notStored(why error) error {
+	if r.before == 0 {
+		return fmt.Errorf("%w\nNothing was imported", why)
+	}
+	return fmt.Errorf("%w\nAn earlier run has stored the first %s. If you change the file, remove them from it, "+
+		"or they are stored twice", why, cli.Plural(r.before, "message"))
+}
+
+// publishRules returns a function that fails if a message exceeds the payload limit or the caller's rights.
+func publishRules(
+	ctx context.Context, c *client.Client, status *api.GetStatusResponse,
+) (func(client.Message) error, error) {
+	caller, err := api.NewAdminClient(c.Conn()).GetCaller(ctx, &api.GetCallerRequest{})
+	if err != nil {
+		return nil, err
+	}
+	mayPublish := func(string) bool { return caller.GetName() == "" } // it has no name if it needs no token
+	rights := slices.Concat(caller.GetRights().GetPublish(), caller.GetRights().GetAdmin())
+	if caller.GetName() != "" && len(rights) > 0 {
+		filters, err := topic.ParseFilters(rights...)
+		if err != nil {
+			return nil, err
+		}
+		mayPublish = filters.Match
+	}
+
+	limit := cmp.Or(int(status.GetSettings().GetPayloadLimit()), message.MaxPayloadBytes)
+	return func(m client.Message) error {
+		switch {
+		case len(m.Payload) > limit:
+			return fmt.Errorf("payload of %s: at most %s are allowed. Raise the limit with chorale settings set payload-limit",
+				message.Size(len(m.Payload)), message.Size(limit))
+		case !mayPublish(m.Topic) && !mayPublish(norm.NFC.String(m.Topic)):
+			return fmt.Errorf("%w: the token %s may not publish to %s", client.ErrDenied, caller.GetName(), m.Topic)
+		}
+		return nil
+	}, nil
+}
+
+// survey reads the file to the end, and notes in the plan what it finds.
+func (r *importRun) survey(
+	ctx context.Context, plan *importPlan, source messagefile.Entries, allows func(client.Message) error,
+) error {
+	partitions := partitionSet{}
+	for e, err := range source {
+		bad, malformed := errors.AsType[*tsv.LineError](err)
+		switch {
+		case ctx.Err() != nil:
+			return ctx.Err()
+		case malformed && r.skipBad:
+			plan.malformed = true
+			continue
+		case malformed && r.sample: // it is stored up to this line
+			return nil
+		case malformed:
+			return fmt.Errorf("%w\nNothing was imported. Use --skip-bad to leave such lines out",
+				r.at(bad.Number, errors.New(bad.Reason)))
+		case err != nil:
+			return fmt.Errorf("%w\nNothing was imported", err)
+		case topic.Builtin(e.Topic):
+			continue
+		}
+
+		r.bar.Add(1)
+		plan.most = plan.most.With(e.Topic, partitions.add(e.Topic))
+		if len(plan.first) <= repairedLines {
+			sum := sha256.Sum256(fmt.Appendf(nil, "first %q %q %q %q %q", r.name, e.Topic, e.Time, e.Headers, e.Payload))
+			plan.first = append(plan.first, firstMessage{norm.NFC.String(e.Topic), client.ProducerID(sum[:])})
+		}
+		if err := allows(e.Message); err != nil {
+			plan.refusals = append(plan.refusals[:min(len(plan.refusals), 1)],
+				refusal{uint64(plan.most.Topics), r.at(e.Number, err)})
+		}
+	}
+	return nil
+}
+
+// producerOf derives a producer ID from the text of a file, and from the flags that change its messages.
+func (p *importCmd) producerOf(ctx context.Context, file *io.SectionReader) (id client.ProducerID, err error) {
+	text, err := tsv.Decompress(io.NewSectionReader(file, 0, file.Size()))
+	if err != nil {
+		return id, err
+	}
+	defer text.Close()
+
+	hash := sha256.New()
+	if p.name != "" {
+		fmt.Fprintf(hash, "%q", p.name)
+	}
+	if p.template != "" {
+		fmt.Fprintf(hash, "topic %q", p.template)
+	}
+	if _, err := io.Copy(hash, cli.Interruptible(ctx, text)); err != nil {
+		return id, err
+	}
+	return client.ProducerID(hash.Sum(nil)), nil
+}
+
+// checkRepaired fails if a new file begins like one of which an import has stored only a part.
+func (r *importRun) checkRepaired(ctx context.Context, c *client.Client, plan importPlan) error {
+	if r.before > 0 {
+		return nil
+	}
+
+	for _, m := range plan.first {
+		marks, err := lastNumber(ctx, c, m.marker)
+		if err != nil {
+			return err
+		}
+		if marks > 0 {
+			return r.notStored(errors.New("the file begins like one whose other lines were imported, after some were " +
+				"skipped or refused. Import a file with only the missing lines, or choose a new --name to store all lines again"))
+		}
+	}
+	return nil
+}
+
+// partitionSet holds the names of partitions.
+type partitionSet map[string]bool
+
+// add adds the partition of a topic, and reports whether it is new.
+func (s partitionSet) add(name string) bool {
+	partition := topic.Partition(name)
+	if s[partition] {
+		return false
+	}
+	s[strings.Clone(partition)] = true // the name may be a part of a long line
+	return true
+}
+
+// topicUsage returns how much of its topic limit a cluster uses.
+func topicUsage(s *api.GetStatusResponse) topic.Usage {
+	return topic.Usage{Topics: int64(s.GetTopics()), NameBytes: int64(s.GetTopicNameBytes())}
+}
+
+// checkTopicLimit fails if the messages that aren't stored yet would exceed the topic limit. It reads the file once
+// more, but only if it is large enough for that.
+func (r *importRun) checkTopicLimit(
+	ctx context.Context, c *client.Client, status *api.GetStatusResponse, most topic.Usage, source messagefile.Entries,
+) error {
+	limit := int64(status.GetSettings().GetTopicLimit())
+	used := topicUsage(status)
+	atWorst := topic.Usage{Topics: used.Topics + most.Topics, NameBytes: used.NameBytes + most.NameBytes}
+	if limit == 0 || atWorst.Counted() <= limit {
+		return nil
+	}
+
+	known, partitions := map[string]bool{}, partitionSet{}
+	for t, err := range c.Topics(ctx) {
+		if err != nil {
+			return err
+		}
+		known[t.Name] = true
+		partitions.add(t.Name)
+	}
+
+	number := uint64(0)
+	for e, err := range source {
+		switch malformed := errors.As(err, new(*tsv.LineError)); {
+		case malformed && !r.skipBad:
+			return nil // a sample ends here
+		case malformed || topic.Builtin(e.Topic):
+			continue
+		case err != nil || ctx.Err() != nil:
+			return cmp.Or(err, ctx.Err())
+		}
+
+		number++
+		if number <= r.before {
+			known[strings.Clone(e.Topic)] = true // the listing lacks topics that the caller may not read
+			continue
+		}
+		if err := r.respell(ctx, &e); err != nil {
+			return err
+		}
+		if known[e.Topic] {
+			continue
+		}
+
+		known[strings.Clone(e.Topic)] = true
+		used = used.With(e.Topic, partitions.add(e.Topic))
+		if used.Counted() > limit {
+			return r.notStored(r.at(e.Number, client.ErrTooManyTopics))
+		}
+	}
+	return nil
+}
+
+// checkKept fails if the cluster no longer has messages that earlier runs have stored.
+func (r *importRun) checkKept(ctx context.Context, c *client.Client) error {
+	names := respell.Names{Target: c, Options: r.names.Options}
+	defer names.Close(ctx)
+	want := map[string]uint64{}
+	for stored, count := range r.counts {
+		name, _, err := names.InTarget(ctx, stored)
+		if err != nil {
+			return err
+		}
+		want[name] += count
+	}
+
+	lost, err := lostTopic(ctx, c, want, r.names.Options)
+	if lost == "" {
+		return err
+	}
+	return fmt.Errorf("an earlier run has stored messages of this file, but those of the topic %s were deleted or have "+
+		"expired since. To store the whole file again, choose a new --name", lost)
+}
+
+// lostTopic returns a topic that has had fewer messages than it should, or whose messages have all expired.
+// It returns "" if there is none. It changes want.
+func lostTopic(
+	ctx context.Context, c *client.Client, want map[string]uint64, o client.PublisherOptions,
+) (string, error) {
+	status, err := admin.New(c).Status(ctx, "")
+	if err != nil {
+		return "", err
+	}
+	oldest := max(status.GetOldestSeq(), 1)
+
+	for t, err := range c.Topics(ctx) {
+		if err != nil {
+			return "", err
+		}
+		if count, ok := want[t.Name]; ok && (t.PublishedMessages < count || t.LastSeq < max(t.TrimSeq, oldest)) {
+			return t.Name, nil
+		}
+		delete(want, t.Name)
+	}
+
+	// The other topics don't exist, or the caller may only publish to them.
+	pub, err := c.Publisher(o)
+	if err != nil {
+		return "", err
+	}
+	defer pub.Close(ctx)
+
+	for names := range slices.Chunk(slices.Sorted(maps.Keys(want)), 1024) {
+		var results []*client.Result
+		for _, name := range names {
+			results = append(results, pub.Publish(ctx, probe(name)))
+		}
+		for i, result := range results {
+			_, err := result.Wait(ctx)
+			failed, ok := errors.AsType[*client.ConditionError](err)
+			switch {
+			case !ok:
+				return "", fmt.Errorf("can't check that the messages of earlier runs still exist: %w", err)
+			case failed.LastSeq < oldest:
+				return names[i], nil
+			}
+		}
+	}
+	return "", nil
+}
