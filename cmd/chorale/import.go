@@ -177,7 +177,8 @@ func (p *importCmd) fileOptions(cmd *cobra.Command) (o messagefile.Options, err 
 		}
 	}
 	if cmd.Flags().Changed("topic") {
-		if o.Topic, err = messagefile.ParseTemplate(p.template); err != nil {
+		o.Topic, err = messagefile.ParseTemplate(p.template)
+		if err != nil {
 			return o, cli.Usagef("--topic: %v", err)
 		}
 	}

@@ -64,7 +64,8 @@ func (r *importRun) prepare(
 	plan.File = messagefile.Sample(file, int64(r.cap))
 	surveyed := messagefile.Sample(file, 0) // its payloads are generated, so a smaller --cap continues without a repair
 	if !r.sample {
-		if plan.File, err = messagefile.Open(file, o); err != nil {
+		plan.File, err = messagefile.Open(file, o)
+		if err != nil {
 			return plan, err
 		}
 		surveyed = plan.File
@@ -83,10 +84,12 @@ func (r *importRun) prepare(
 		return plan, err
 	}
 
-	if plan.id, err = r.producerOf(ctx, file); err != nil {
+	plan.id, err = r.producerOf(ctx, file)
+	if err != nil {
 		return plan, err
 	}
-	if r.before, err = lastNumber(ctx, c, plan.id); err != nil {
+	r.before, err = lastNumber(ctx, c, plan.id)
+	if err != nil {
 		return plan, err
 	}
 

@@ -59,7 +59,8 @@ func saved(text string) []string {
 
 func TestMessagesInEachFormat(t *testing.T) {
 	const want = `a/Zoë={"n": 1}|b=|c=007`
-	const objects = `{"topic":"a/Zoë","payload":"{\"n\": 1}"}` + "\n" + `{"Topic":"b","payload":"","headers":null}` + "\n" +
+	const objects = `{"topic":"a/Zoë","payload":"{\"n\": 1}"}` + "\n" +
+		`{"Topic":"b","payload":"","headers":null}` + "\n" +
 		`{"topic":"c","payload":null,"payload_base64":"MDA3"}` + "\n"
 	for _, clean := range []string{
 		objects,
@@ -82,7 +83,8 @@ func TestMessagesInEachFormat(t *testing.T) {
 func TestRecords(t *testing.T) {
 	for _, c := range []struct{ text, want string }{
 		{"sep=;\nID;Sum, EUR\n007;1,50\n", `a/007={"ID":"007","Sum, EUR":"1,50"}`},
-		{"id,note\n1/2,\"two\n\nlines\"\n*,5\"\n", `a/1%2F2={"id":"1/2","note":"two\n\nlines"}|a/%2A={"id":"*","note":"5\""}`},
+		{"id,note\n1/2,\"two\n\nlines\"\n*,5\"\n",
+			`a/1%2F2={"id":"1/2","note":"two\n\nlines"}|a/%2A={"id":"*","note":"5\""}`},
 		{"id,note\r\n1,\"a\r\n\r\nb\nc\"\r\n2,5\"\r\n", `a/1={"id":"1","note":"a\r\n\r\nb\nc"}|a/2={"id":"2","note":"5\""}`},
 		{"id\n1\n", `a/1={"id":"1"}`},
 		{`{"id": 12345678901234567890, "x": [1.50, "\u00e9"]}`,

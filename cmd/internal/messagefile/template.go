@@ -90,7 +90,8 @@ func (t *Template) entry(record []byte) (e Entry, err error) {
 		}
 		return e, explainJSON(record, err)
 	}
-	if e.Topic, err = t.fill(fields); err != nil {
+	e.Topic, err = t.fill(fields)
+	if err != nil {
 		return e, err
 	}
 
