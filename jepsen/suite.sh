@@ -110,14 +110,14 @@ case $name in
     git archive "$OLD" | tar -xC "$old"
     $GO build -C "$old" -ldflags "-s -w -X main.version=$OLD" -o "$old/chorale" ./cmd/chorale
     run jepsen/e2e -timeout 10m -v -run 'TestUpgrade$' . -old "$old/chorale" "$@" ;;
-  short) ## short versions of alerts, console, interop, objects and planted, as in make test-all
+  short) ## short versions of alerts, console, engines, interop, objects and planted, as in make test-all
     export OPTIONAL=yes
     failed=
     timed objects -run 'TestObjectStore|TestCrowdDuringFailures' -history 256 -local 128 -rounds 1 \
       -kept 16 -clients 300 -outage 10s || failed=' objects'
     # planted waits most of the time, so it runs beside the others.
     if [ "$(uname)" = Linux ]; then timed planted; else echo 'SKIPPED the suite planted, because it needs Linux'; fi &
-    for suite in alerts 'console -topics 20000' interop; do
+    for suite in alerts 'console -topics 20000' engines interop; do
       timed $suite || failed="$failed ${suite%% *}"
     done
     wait $! || failed="$failed planted"

@@ -30,8 +30,15 @@ VALUES = [b"paid", b"", b"null", b"007", 'Zoë "Lee"\n\0\u2028😀'.encode(), "�
 # A condition has a column, a comparison and a value. With None, "=" and "!=" mean IS NULL and IS NOT NULL.
 Condition = tuple[str, str, Any]
 COMPARISONS = {"=": operator.eq, "!=": operator.ne, ">=": operator.ge, "<": operator.lt}
-CONDITIONS: list[Condition] = [
+# These run on the large file, whose row groups an engine can skip.
+CONDITIONS_FOR_ROW_GROUPS: list[Condition] = [
     ("payload", "=", "paid"),
+    ("publisher", "=", None),
+    ("topic", ">=", "files/9"),
+    ("seq", ">=", PLAIN_MESSAGES + 569),
+]
+CONDITIONS: list[Condition] = [
+    *CONDITIONS_FOR_ROW_GROUPS,
     ("payload", "=", ""),
     ("payload", "!=", ""),
     ("payload", ">=", "p"),
@@ -39,12 +46,9 @@ CONDITIONS: list[Condition] = [
     ("payload_binary", "=", b"\xff\xfe"),
     ("payload_binary", "=", None),
     ("payload_binary", "!=", None),
-    ("publisher", "=", None),
     ("publisher", "!=", None),
     ("topic", "=", "bank/späte-üüüüüüüüü/3"),
     ("topic", "<", "bank/account-00100"),
-    ("topic", ">=", "files/"),
-    ("seq", ">=", PLAIN_MESSAGES),
     ("prev", "!=", 0),
 ]
 
@@ -104,10 +108,16 @@ def exports(stored: list[Row], command: Callable[..., str], tmp_path_factory: py
     directory = tmp_path_factory.mktemp("exports")
     command("export", "bank/**", "files/**", "--file", directory / "all.parquet")
     assert pq.read_metadata(directory / "all.parquet").num_row_groups > 1
+    command("export", "bank/**", "--file", directory / "bank.parquet")
     command("export", "nothing/**", "--file", directory / "empty.parquet")
     assert "WARNING" in command("export", "bank/**", "--file", directory / "late.jsonl")
     assert "WARNING" not in command("export", "bank/**", "--until", "50", "--file", directory / "plain.jsonl")
     return directory
+
+
+@pytest.fixture(scope="module")
+def table(stored: list[Row]) -> Any:
+    return pa.Table.from_pylist(stored)
 
 
 def read_parquet(engine: str, path: Path, condition: Condition | None = None) -> Any:
@@ -145,6 +155,10 @@ def sql(engine: str, condition: Condition) -> str:
 def matches(row: Row, condition: Condition) -> bool:
     name, comparison, value = condition
     return (value is None or row[name] is not None) and bool(COMPARISONS[comparison](row[name], value))
+
+
+def in_bank(row: Row) -> bool:
+    return bool(row["topic"].startswith("bank/"))
 
 
 def read_json(engine: str, path: Path, whole: bool) -> list[Row]:
@@ -204,10 +218,14 @@ def test_empty_parquet(engine: str, exports: Path, stored: list[Row]) -> None:
 
 @pytest.mark.parametrize("condition", CONDITIONS, ids=ascii)
 @pytest.mark.parametrize("engine", ENGINES)
-def test_parquet_with_filter(engine: str, condition: Condition, exports: Path, stored: list[Row]) -> None:
-    want = [row for row in stored if matches(row, condition)]
-    assert 0 < len(want) < len(stored)
-    assert_same(read_parquet(engine, exports / "all.parquet", condition).to_pylist(), want)
+def test_parquet_with_filter(engine: str, condition: Condition, exports: Path, stored: list[Row], table: Any) -> None:
+    name = "all.parquet" if condition in CONDITIONS_FOR_ROW_GROUPS else "bank.parquet"
+    chosen = [matches(row, condition) and (name == "all.parquet" or in_bank(row)) for row in stored]
+    assert 0 < sum(chosen) < len(stored)
+
+    got, want = read_parquet(engine, exports / name, condition), table.filter(chosen)
+    if not got.cast(want.schema).equals(want):  # that is much faster than comparing rows
+        assert_same(got.to_pylist(), want.to_pylist())
 
 
 @pytest.mark.parametrize("engine", ENGINES)
@@ -217,5 +235,5 @@ def test_json_with_defaults(engine: str, exports: Path, stored: list[Row]) -> No
 
 @pytest.mark.parametrize("engine", ENGINES)
 def test_json_with_late_fields(engine: str, exports: Path, stored: list[Row]) -> None:
-    want = [row for row in stored if row["topic"].startswith("bank/")]
+    want = [row for row in stored if in_bank(row)]
     assert_same(read_json(engine, exports / "late.jsonl", whole=True), want)
