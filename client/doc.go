@@ -51,6 +51,8 @@
 //
 // If another writer was faster, the error wraps a *ConditionError. Load the order again.
 //
+// If an ID can have any characters, KeyLevel turns it into a valid level of a name.
+//
 // # Subscribing
 //
 //	s, err := c.Subscribe(ctx, client.SubscribeOptions{

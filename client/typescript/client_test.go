@@ -56,6 +56,11 @@ func TestFrames(t *testing.T) {
 	t.Log(run(t, dir, nil, "node", "frames.mjs"))
 }
 
+func TestKeyLevel(t *testing.T) {
+	dir := slowProject(t, "test/keys.mjs", "../testdata/key-levels.tsv")
+	t.Log(run(t, dir, nil, "node", "keys.mjs"))
+}
+
 func TestScriptedNodes(t *testing.T) {
 	dir := slowProject(t, "test/helpers.mjs", "test/encode.mjs", "test/scripted.mjs")
 	t.Log(run(t, dir, nil, "node", "scripted.mjs"))

@@ -50,6 +50,7 @@ from ._errors import (
 )
 from ._failures import PermanentError, TemporaryError
 from ._groups import Failure, Group, GroupMember, GroupSlot, Input, Lag, SeekPreview, Skip, Skipped
+from ._keys import key_level
 from ._letters import DeadLetter
 from ._outputs import Outputs
 from ._publisher import Publisher
@@ -156,6 +157,7 @@ __all__ = [
     "dial",
     "first",
     "from_time",
+    "key_level",
     "last",
     "latest",
     "resume",

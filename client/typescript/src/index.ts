@@ -24,6 +24,7 @@ export type {ClientStats} from "./cluster.js";
 export type {Consumer} from "./consumer.js";
 export type {ConsumeOptions, ConsumerStats, Failure, Handler, Input, Lag, Outputs} from "./group.js";
 export type {State} from "./health.js";
+export {keyLevel} from "./keys.js";
 export {Delivery} from "./message.js";
 export type {Ack, Bytes, Data, Deletion, DeliveryFields, Filters, Gap, Message} from "./message.js";
 export type {Options, Wait} from "./options.js";
