@@ -97,10 +97,9 @@ func toJSONMessage(d client.Delivery) jsonMessage {
 	m.Publisher = d.Publisher()
 	m.Payload, m.PayloadBase64 = jsonBytes(d.Payload)
 	for _, h := range d.Headers {
-		var j jsonHeader
-		j.Key, j.KeyBase64 = jsonBytes([]byte(h.Key))
-		j.Value, j.ValueBase64 = jsonBytes(h.Value)
-		m.Headers = append(m.Headers, j)
+		key, keyBase64 := jsonBytes([]byte(h.Key))
+		value, valueBase64 := jsonBytes(h.Value)
+		m.Headers = append(m.Headers, jsonHeader{key, keyBase64, value, valueBase64})
 	}
 	return m
 }

@@ -20,8 +20,8 @@ var printers = []string{"JSON", "Encode", "printJSONLine"}
 
 // reports are the files of cmd/chorale that print the output of experimental commands.
 var reports = []string{
-	"diff", "explain", "export", "import", "inspect", "layout", "login", "mirror", "mirrorcreate", "objects", "split",
-	"usage",
+	"diff", "explain", "export", "exportformats", "import", "inspect", "layout", "login", "mirror", "mirrorcreate",
+	"objects", "split", "usage",
 }
 
 // jsonNames lists the objects that the commands print, each as the set of its fields. It reads the source, so it also
