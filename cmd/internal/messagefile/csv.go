@@ -160,6 +160,7 @@ func (t *table) read(r io.Reader, yield func(Entry, error) bool) error {
 	}
 	rows.csv.TrimLeadingSpace = t.padded
 
+	var reused record
 	for {
 		var e Entry
 		cells, err := rows.next()
@@ -167,7 +168,7 @@ func (t *table) read(r io.Reader, yield func(Entry, error) bool) error {
 		case err == io.EOF:
 			return nil
 		case err == nil:
-			e, err = t.entry(cells)
+			e, err = t.entry(cells, &reused)
 		case err != errNotUTF8: // after a stray quote, nobody knows where the next row begins
 			return fmt.Errorf("line %d: %w", rows.first, err)
 		}
@@ -179,7 +180,7 @@ func (t *table) read(r io.Reader, yield func(Entry, error) bool) error {
 	}
 }
 
-func (t *table) entry(cells []string) (Entry, error) {
+func (t *table) entry(cells []string, r *record) (Entry, error) {
 	named := make([]string, 0, len(t.names))
 	for i, cell := range cells {
 		switch {
@@ -200,14 +201,14 @@ func (t *table) entry(cells []string) (Entry, error) {
 		return t.message(named)
 	}
 
-	record := []byte{'{'}
+	r.reset()
 	for i, cell := range named {
-		record, _ = jsontext.AppendQuote(record, t.names[i]) // next has checked the encoding
-		record, _ = jsontext.AppendQuote(append(record, ':'), cell)
-		record = append(record, ',')
+		err := r.add(t.names[i], func(b []byte) ([]byte, error) { return jsontext.AppendQuote(b, cell) })
+		if err != nil {
+			return Entry{}, err
+		}
 	}
-	record[len(record)-1] = '}'
-	return t.Topic.entry(record)
+	return t.Topic.entry(r)
 }
 
 // message returns the message in the cells of the named columns.
@@ -219,9 +220,9 @@ func (t *table) message(cells []string) (Entry, error) {
 		return ""
 	}
 
-	j := jsonMessage{Topic: cell("topic"), Time: cell("time"), PayloadBase64: new(cell("payload_base64"))}
+	j := jsonMessage{Topic: cell("topic"), Time: cell("time"), PayloadBase64: jsonText(cell("payload_base64"))}
 	if payload := cell("payload"); payload != "" { // a table can't tell an empty cell from an absent one
-		j.Payload = &payload
+		j.Payload = jsonText(payload)
 	}
 	if headers := []byte(cell("headers")); len(headers) > 0 && json.Unmarshal(headers, &j.Headers, strict) != nil {
 		return Entry{}, errors.New(`the headers must be a JSON list such as [{"key": "k", "value": "v"}]`)

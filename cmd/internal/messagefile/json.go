@@ -42,8 +42,8 @@ type jsonMessage struct {
 	Time          string      `json:"time"`
 	Topic         string      `json:"topic"`
 	Headers       jsonHeaders `json:"headers"`
-	Payload       *string     `json:"payload"`
-	PayloadBase64 *string     `json:"payload_base64"`
+	Payload       jsonText    `json:"payload"`
+	PayloadBase64 jsonText    `json:"payload_base64"`
 
 	// These fields are declared so that they aren't refused as unknown.
 	Seq       uint64         `json:"seq"`
@@ -55,10 +55,25 @@ type jsonMessage struct {
 }
 
 type jsonHeader struct {
-	Key         *string `json:"key"`
-	KeyBase64   *string `json:"key_base64"`
-	Value       *string `json:"value"`
-	ValueBase64 *string `json:"value_base64"`
+	Key         jsonText `json:"key"`
+	KeyBase64   jsonText `json:"key_base64"`
+	Value       jsonText `json:"value"`
+	ValueBase64 jsonText `json:"value_base64"`
+}
+
+// jsonText is a JSON string, or nil if that is null or absent.
+type jsonText []byte
+
+func (t *jsonText) UnmarshalJSONFrom(d *jsontext.Decoder) error {
+	value, err := d.ReadValue()
+	switch {
+	case err != nil || value.Kind() == 'n':
+		return err
+	case value.Kind() != '"':
+		return errors.New("want a string")
+	}
+	*t, err = jsontext.AppendUnquote(make([]byte, 0, len(value)), value)
+	return err
 }
 
 // strict refuses unknown fields, because a misspelled one would lose data.
@@ -97,17 +112,13 @@ func (list *jsonHeaders) UnmarshalJSONFrom(d *jsontext.Decoder) error {
 }
 
 // textOrBase64 is eitherForm for the fields of a text file.
-func textOrBase64(name string, text, encoded *string) (_ []byte, err error) {
-	var plain, binary []byte
-	if text != nil {
-		plain = []byte(*text)
-	}
+func textOrBase64(name string, text, encoded jsonText) (binary []byte, err error) {
 	if encoded != nil {
-		if binary, err = base64.StdEncoding.DecodeString(*encoded); err != nil {
+		if binary, err = base64.StdEncoding.AppendDecode([]byte{}, encoded); err != nil {
 			return nil, fmt.Errorf("%s_base64: %w", name, err)
 		}
 	}
-	return eitherForm(name, plain, binary)
+	return eitherForm(name, text, binary)
 }
 
 // parseMessage returns the message in a JSON object, or ErrNoMessage.
@@ -180,14 +191,18 @@ func explainJSON(text []byte, err error) error {
 }
 
 // parseJSON returns the message for a JSON object, or ErrNoMessage.
-func (o Options) parseJSON(text []byte) (Entry, error) {
+func (o Options) parseJSON(text []byte, r *record) (Entry, error) {
 	if o.Topic == nil {
 		return parseMessage(text)
 	}
-	return o.Topic.entry(text)
+	if err := r.parse(text); err != nil {
+		return Entry{}, err
+	}
+	return o.Topic.entry(r)
 }
 
 func (o Options) readJSONLines(r io.Reader, yield func(Entry, error) bool) error {
+	var reused record
 	for lines := cli.NewLineReader(r, MaxLineBytes); ; {
 		line, err := lines.Next()
 		if err == io.EOF {
@@ -201,7 +216,7 @@ func (o Options) readJSONLines(r io.Reader, yield func(Entry, error) bool) error
 		if isBlank(line) {
 			continue
 		}
-		e, err := o.parseJSON(line)
+		e, err := o.parseJSON(line, &reused)
 		e.Number = lines.Number
 		if err != ErrNoMessage && !yield(e, Malformed(e.Number, err)) {
 			return nil
@@ -220,6 +235,7 @@ func (o Options) readJSONValues(r io.Reader, yield func(Entry, error) bool) erro
 	// parseJSON checks these rules. So breaking one makes a record malformed, and the next one can still be read.
 	d := jsontext.NewDecoder(limited, jsontext.AllowInvalidUTF8(true), jsontext.AllowDuplicateNames(true))
 
+	var reused record
 	for number := uint64(1); ; number++ {
 		limited.N = MaxLineBytes
 		text, err := nextValue(d)
@@ -232,7 +248,7 @@ func (o Options) readJSONValues(r io.Reader, yield func(Entry, error) bool) erro
 			return fmt.Errorf("record %d: %w", number, explainJSON(nil, err))
 		}
 
-		e, err := o.parseJSON(text)
+		e, err := o.parseJSON(text, &reused)
 		e.Number = number
 		if err != ErrNoMessage && !yield(e, Malformed(number, err)) {
 			return nil

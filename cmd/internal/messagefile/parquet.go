@@ -70,6 +70,7 @@ func guarded(f func() error) (err error) {
 }
 
 func (p parquetFile) entries(yield func(Entry, error) bool) {
+	var reused record
 	number := uint64(0)
 	for _, group := range p.file.RowGroups() {
 		for row, err := range p.rows(group) {
@@ -78,7 +79,7 @@ func (p parquetFile) entries(yield func(Entry, error) bool) {
 				return
 			}
 
-			e, err := p.entry(row)
+			e, err := p.entry(row, &reused)
 			number++
 			e.Number = number
 			if !yield(e, Malformed(number, err)) {
@@ -125,13 +126,15 @@ func (p parquetFile) rows(group parquet.RowGroup) iter.Seq2[fields, error] {
 	}
 }
 
-func (p parquetFile) entry(row fields) (e Entry, err error) {
+func (p parquetFile) entry(row fields, r *record) (e Entry, err error) {
 	if p.Topic != nil {
-		record, err := appendJSON(nil, row)
-		if err != nil {
-			return e, err
+		r.reset()
+		for i, value := range row.values {
+			if err := r.add(row.names[i], func(b []byte) ([]byte, error) { return appendJSON(b, value) }); err != nil {
+				return e, err
+			}
 		}
-		return p.Topic.entry(record)
+		return p.Topic.entry(r)
 	}
 
 	name, badTopic := row.bytes("topic")

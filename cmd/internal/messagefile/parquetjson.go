@@ -99,10 +99,11 @@ func (c cell) appendJSON(b []byte) ([]byte, error) {
 		}
 		return b, nil
 	case *format.JsonType:
-		if !jsontext.Value(c.ByteArray()).IsValid() {
+		b, err := appendCompact(b, c.ByteArray())
+		if err != nil {
 			return nil, errors.New("has invalid JSON: repair it")
 		}
-		return append(b, c.ByteArray()...), nil
+		return b, nil
 	case *format.UUIDType:
 		id := c.ByteArray()
 		return fmt.Appendf(b, `"%x-%x-%x-%x-%x"`, id[:4], id[4:6], id[6:8], id[8:10], id[10:]), nil

@@ -1,8 +1,6 @@
 package messagefile
 
 import (
-	"bytes"
-	"errors"
 	"fmt"
 	"regexp"
 	"slices"
@@ -10,10 +8,8 @@ import (
 	"unicode"
 	"unicode/utf8"
 
-	"chorale/internal/message"
 	"chorale/internal/topic"
 
-	"github.com/go-json-experiment/json"
 	"github.com/go-json-experiment/json/jsontext"
 )
 
@@ -76,77 +72,30 @@ func list(names []string) string {
 	return text
 }
 
-// entry returns the message for a record, which is a JSON object. The payload keeps its numbers and escapes.
-func (t *Template) entry(record []byte) (e Entry, err error) {
-	if len(record) > 2*message.MaxPayloadBytes { // even without its indentation
-		return e, fmt.Errorf("record of %s: at most %s are allowed",
-			message.Size(len(record)), message.Size(message.MaxPayloadBytes))
-	}
-
-	var fields object
-	if err := json.Unmarshal(record, &fields); err != nil {
-		if errors.Is(err, errNoObject) {
-			return e, errNoObject
-		}
-		return e, explainJSON(record, err)
-	}
-	e.Topic, err = t.fill(fields)
+// entry returns the message for a record. Its payload is valid until the record is reset.
+func (t *Template) entry(r *record) (e Entry, err error) {
+	e.Payload = r.close()
+	e.Topic, err = t.fill(r)
 	if err != nil {
 		return e, err
 	}
-
-	payload := jsontext.Value(bytes.Clone(record))
-	if err := payload.Compact(); err != nil {
-		return e, err
-	}
-	e.Payload = payload
 	return e, check(e.Message)
 }
 
-// object has the fields of a record in order.
-type object struct {
-	names  []string
-	values []jsontext.Value
-}
-
-var errNoObject = errors.New(`this is no JSON object: want a record such as {"account": "alice"}`)
-
-func (o *object) UnmarshalJSONFrom(d *jsontext.Decoder) error {
-	if first, err := d.ReadToken(); err != nil {
-		return err
-	} else if first.Kind() != '{' {
-		return errNoObject
-	}
-
-	for {
-		name, err := d.ReadToken()
-		if err != nil || name.Kind() == '}' {
-			return err
-		}
-		o.names = append(o.names, name.String())
-
-		value, err := d.ReadValue()
-		if err != nil {
-			return err
-		}
-		o.values = append(o.values, value.Clone())
-	}
-}
-
 // fill returns the topic of a record.
-func (t *Template) fill(record object) (string, error) {
-	if err := t.checkFields(record.names); err != nil {
+func (t *Template) fill(r *record) (string, error) {
+	if err := t.checkFields(r.names); err != nil {
 		return "", err
 	}
 
 	name := t.texts[0]
 	for i, field := range t.fields {
-		value := record.values[find(record.names, field)]
+		value := r.values[find(r.names, field)]
 		switch value.Kind() {
 		case '{', '[', 'n':
 			return "", fmt.Errorf("the field %q is %.40s, but --topic needs a text or a number", field, value)
 		case '"':
-			value, _ = jsontext.AppendUnquote(nil, value) // the decoder has checked it
+			value, _ = jsontext.AppendUnquote(nil, value) // it is valid
 		}
 		if err := checkName(field, string(value)); err != nil {
 			return "", err
