@@ -27,9 +27,6 @@ const (
 	maxCells = 16_384
 )
 
-// messageColumns are the columns that a table of messages can have.
-var messageColumns = []string{"topic", "payload", "payload_base64", "headers", "time", "seq", "prev", "publisher"}
-
 // separatorLine can precede the header, to tell Excel the separator.
 var separatorLine = regexp.MustCompile(`^"?sep=."?$`)
 
@@ -80,9 +77,12 @@ func openCSV(text text, o Options) (File, error) {
 		fitting[0].line, fitting[0].Separator, fitting[1].Separator)
 }
 
-// note shows the header if nothing proves that it is one.
+// note names unused columns, or shows the header if nothing proves that it is one.
 func (t *table) note() string {
-	if t.Topic == nil || len(t.Topic.fields) > 0 {
+	if t.Topic == nil {
+		return noteUnusedColumns(t.names, "payload_base64")
+	}
+	if len(t.Topic.fields) > 0 {
 		return ""
 	}
 	return fmt.Sprintf("Line %d is taken as the header, so each payload has the fields %s.", t.line, list(t.names))
@@ -132,25 +132,12 @@ func (t *table) checkHeader(separatorGiven bool) error {
 		if t.Topic == nil {
 			name = strings.ToLower(name)
 		}
-		switch {
-		case seen[name]:
+		if seen[name] {
 			return fmt.Errorf("line %d: two columns have the name %.80q: rename one", t.line, name)
-		case t.Topic == nil && !slices.Contains(messageColumns, name):
-			return fmt.Errorf("line %d: a message has no place for the column %.80q: remove it, "+
-				"or store whole rows with --topic", t.line, name)
 		}
 		seen[name] = true
 	}
 	return nil
-}
-
-// checkMessageColumns fails unless a table has topics, and payloads as text or in the column binary.
-func checkMessageColumns(names []string, binary string) error {
-	if find(names, "topic") >= 0 && (find(names, "payload") >= 0 || find(names, binary) >= 0) {
-		return nil
-	}
-	return fmt.Errorf("want the columns topic and payload, but there is only %s. "+
-		"To store each row as a JSON payload, add a template such as --topic 'bank/{account}'", list(names))
 }
 
 func (t *table) read(r io.Reader, yield func(Entry, error) bool) error {
@@ -186,6 +173,9 @@ func (t *table) entry(cells []string, r *record) (Entry, error) {
 		switch {
 		case i < len(t.header) && t.header[i] != "":
 			named = append(named, cell)
+		case i == 0 && cell != "":
+			return Entry{}, fmt.Errorf("column 1 has no name in line %d: name it, or remove it, as pandas does with "+
+				"index=False. %s", t.line, wantHeader)
 		case cell != "":
 			return Entry{}, fmt.Errorf("column %d has the value %.40q, but no name in line %d: name the column, "+
 				"or quote a cell that contains %q. %s", i+1, cell, t.line, t.Separator, wantHeader)

@@ -12,6 +12,7 @@ import (
 	"io"
 	"iter"
 	"regexp"
+	"slices"
 	"time"
 
 	"chorale/client"
@@ -182,6 +183,30 @@ func check(m client.Message) (err error) {
 		err = topic.CheckPublishable(m.Topic)
 	}
 	return cmp.Or(err, message.Draft{Headers: m.Headers, Payload: m.Payload}.Validate(message.MaxPayloadBytes))
+}
+
+// checkMessageColumns fails unless a table has topics, and payloads as text or in the column binary.
+func checkMessageColumns(names []string, binary string) error {
+	if find(names, "topic") >= 0 && (find(names, "payload") >= 0 || find(names, binary) >= 0) {
+		return nil
+	}
+	return fmt.Errorf("want the columns topic and payload, but there is only %s. "+
+		"To store each row as a JSON payload, add a template such as --topic 'bank/{account}'", list(names))
+}
+
+// noteUnusedColumns names the columns of a table that an export doesn't have, or returns "".
+func noteUnusedColumns(names []string, binary string) string {
+	unused := slices.Clone(names)
+	for _, name := range []string{"topic", "payload", binary, "headers", "time", "seq", "prev", "publisher"} {
+		if i := find(unused, name); i >= 0 {
+			unused = slices.Delete(unused, i, i+1)
+		}
+	}
+	if len(unused) == 0 {
+		return ""
+	}
+	return fmt.Sprintf("A message has no place for other columns, so these are left out: %s. "+
+		"To store whole rows, use --topic.", list(unused))
 }
 
 // eitherForm returns a part of a message that a file has as text or in binary. nil stands for an absent form.

@@ -108,7 +108,7 @@ func TestRefusals(t *testing.T) {
 		{"Report,\nid,n\n1,2\n", "a", "remove any title"},
 		{"id;a,b\n1;2,3\n", "a", "refused: line 1: the separator could be"},
 		{"id,n\n1,2\n", "", "--topic"},
-		{"topic,payload,amount\na,1,2\n", "", `no place for the column "amount"`},
+		{",id\n0,1\n", "a/{id}", "index=False"},
 		{"id,n,n\n1,2,3\n", "a", "two columns"},
 		{"id,n\n\n1,2,3\n", "a", "malformed line 3: column 3"},
 		{"id,n\n1\n", "a", `malformed line 2: the row ends before the column "n"`},

@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"io"
 	"iter"
-	"slices"
 
 	"chorale/client"
 
@@ -46,16 +45,7 @@ func openParquet(r *io.SectionReader, o Options) (File, error) {
 		return f, o.Topic.checkFields(p.root.names)
 	}
 
-	unused := slices.Clone(p.root.names)
-	for _, name := range append([]string{"payload_binary"}, messageColumns...) {
-		if i := find(unused, name); i >= 0 && name != "payload_base64" {
-			unused = slices.Delete(unused, i, i+1)
-		}
-	}
-	if len(unused) > 0 {
-		f.Note = fmt.Sprintf("A message has no place for other columns, so these are left out: %s. "+
-			"To store whole rows, use --topic.", list(unused))
-	}
+	f.Note = noteUnusedColumns(p.root.names, "payload_binary")
 	return f, checkMessageColumns(p.root.names, "payload_binary")
 }
 

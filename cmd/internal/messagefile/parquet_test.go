@@ -32,11 +32,15 @@ func TestParquetWithoutHeaders(t *testing.T) {
 	}
 }
 
-func TestParquetNamesUnusedColumns(t *testing.T) {
-	file := parquetOf(t, struct{ Topic, Payload, Header, Seq string }{})
-	f, err := Open(io.NewSectionReader(file, 0, file.Size()), Options{})
-	if err != nil || !strings.Contains(f.Note, `left out: "Header".`) {
-		t.Errorf("got %q and %v", f.Note, err)
+func TestUnusedColumnsAreNamed(t *testing.T) {
+	for _, file := range []*bytes.Reader{
+		parquetOf(t, struct{ Topic, Payload, Header, Seq string }{}),
+		bytes.NewReader([]byte("Topic,Payload,Header,Seq\n")),
+	} {
+		f, err := Open(io.NewSectionReader(file, 0, file.Size()), Options{})
+		if err != nil || !strings.Contains(f.Note, `left out: "Header".`) {
+			t.Errorf("got %q and %v", f.Note, err)
+		}
 	}
 }
 
