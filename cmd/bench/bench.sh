@@ -22,6 +22,8 @@ case $name in
     $GO run -C cmd/bench/compare . "$@" ;;
   clients) ## the clients for Python, TypeScript and Java in turn (needs python3, npm, mvn); ARGS='-task load'
     measure cmd/bench/load 'BenchmarkClients$' 7x "$@" ;;
+  import) ## chorale import and publish beside the Go client, at two sizes (Linux); ARGS='-messages 20000'
+    measure cmd/bench/load 'BenchmarkImport$' 5x "$@" ;;
   idle-memory) ## the memory that a node needs for each idle subscriber (Linux); ARGS='-subscribers 2000'
     measure cmd/bench/load IdleMemory 1x "$@" ;;
   topics) ## the memory and the time to start of nodes with a million topics (Linux); ARGS='-topics 10000000'
