@@ -7,7 +7,6 @@ import (
 	"strings"
 
 	"chorale/client"
-	"chorale/cmd/internal/messagefile"
 	"chorale/internal/topic"
 )
 
@@ -41,8 +40,8 @@ func (t Template) Check() error {
 
 func (t Template) fill(r Record) string {
 	name := strings.ReplaceAll(string(t), "{partition}", strconv.Itoa(int(r.Partition)))
-	name = strings.ReplaceAll(name, "{topic}", messagefile.Level([]byte(r.Topic)))
-	return strings.ReplaceAll(name, "{key}", messagefile.Level(r.Key)) // last, because a key can look like a placeholder
+	name = strings.ReplaceAll(name, "{topic}", client.KeyLevel([]byte(r.Topic)))
+	return strings.ReplaceAll(name, "{key}", client.KeyLevel(r.Key)) // last, because a key can look like a placeholder
 }
 
 // Message returns the message for a record, without its time. It fails if the topic is invalid, or if the record has a

@@ -5,9 +5,8 @@ import (
 	"regexp"
 	"slices"
 	"strings"
-	"unicode"
-	"unicode/utf8"
 
+	"chorale/client"
 	"chorale/internal/topic"
 
 	"github.com/go-json-experiment/json/jsontext"
@@ -100,7 +99,7 @@ func (t *Template) fill(r *record) (string, error) {
 		if err := checkName(field, string(value)); err != nil {
 			return "", err
 		}
-		name += Level(value) + t.texts[i+1]
+		name += client.KeyLevel(value) + t.texts[i+1]
 	}
 	return name, nil
 }
@@ -114,33 +113,4 @@ func checkName(field, value string) error {
 		return fmt.Errorf("the field %q is %.80q, so its topic would look like another one: remove the blanks", field, value)
 	}
 	return nil
-}
-
-// Level returns the level that stands for a key. It percent-encodes what a level can't have, and the percent sign.
-// So different keys get different levels. No encoded key is "%null" or "%empty".
-func Level(key []byte) string {
-	switch {
-	case key == nil:
-		return "%null"
-	case len(key) == 0:
-		return "%empty"
-	}
-
-	var level []byte
-	for rest := key; len(rest) > 0; {
-		r, size := utf8.DecodeRune(rest)
-		forbidden := r == utf8.RuneError || unicode.IsControl(r) || strings.ContainsRune("%/*\ufeff", r)
-		reserved := len(level) == 0 && r == '_'
-		wildcard := size == len(rest) && topic.ForeignWildcard(string(key))
-
-		for _, b := range rest[:size] {
-			if forbidden || reserved || wildcard {
-				level = fmt.Appendf(level, "%%%02X", b)
-			} else {
-				level = append(level, b)
-			}
-		}
-		rest = rest[size:]
-	}
-	return string(level)
 }
