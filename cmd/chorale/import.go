@@ -17,6 +17,7 @@ import (
 	"chorale/client/respell"
 	"chorale/cmd/internal/cli"
 	"chorale/cmd/internal/messagefile"
+	"chorale/internal/message"
 	"chorale/internal/topic"
 	"chorale/internal/tsv"
 
@@ -60,17 +61,11 @@ starts.
 If a quota refuses lines, a repeated import doesn't try those lines again: it stores the remaining
 ones, and then exits with an error. Publish the refused lines with "chorale publish".
 
---kafka TEMPLATE migrates a Kafka topic. The command then reads the output of kcat -J, and stores
-the records as they arrive. TEMPLATE gives the Chorale topic of each record, and can contain
-{key}, {topic} and {partition}. A key becomes one level of the name, percent-encoded if
-necessary. Headers, binary data and the order within each partition are kept. The import stops at
-the first record that it can't store unchanged. An empty input is an error, because kcat may have
-failed.
-
-With --kafka, the command saves the Kafka offsets that it has imported in a checkpoint topic
-below --checkpoints, so a second run stores only newer records. It gives that topic a retention
-policy that keeps only the newest checkpoint (chorale retention set --keep-last 1). Make sure
-that no other policy, such as an age limit for **, deletes the last checkpoint.
+--kafka BROKERS imports the Kafka topics that the arguments name, merged by timestamp. --topic
+gives the Chorale topic of each record, and can contain {key}, {topic} and {partition}. The
+command succeeds only if it has reached Kafka's end offsets. It saves its offsets in a topic below
+--checkpoints, so the next run stores only newer records. With --follow, it keeps importing, waits
+for Kafka and Chorale if they are down, and prints its lag. See docs/how-to/kafka.md.
 
 --sample makes test data from a sample stream. Each line has four columns, separated by tabs:
 
@@ -82,8 +77,7 @@ It stores the lines up to the first malformed one.`
 const importExample = `  chorale import orders.parquet
   chorale import transfers.csv --topic 'bank/{account}'
   chorale export 'config/**' | chorale import - --context staging
-  kcat -C -b kafka:9092 -t orders -J -e -X auto.offset.reset=error |
-    chorale import - --kafka 'shop/orders/{key}'
+  chorale import orders --kafka kafka:9092 --topic 'shop/orders/{key}'
   chorale import --sample internal/tsv/testdata/forge.tsv.zst`
 
 const defaultSampleCap = 1024
@@ -100,39 +94,38 @@ type importCmd struct {
 	template  string // of --topic
 	separator string
 
-	kafka       string // the template
-	checkpoints string
+	kafka kafkaFlags
 }
 
 func newImportCmd() *cobra.Command {
 	p := importCmd{cap: defaultSampleCap, timeout: time.Minute}
 	cmd := &cobra.Command{
-		Use:     "import FILE|-",
+		Use:     "import FILE|-|KAFKA_TOPIC...",
 		Short:   "Publish a file or a Kafka topic, with deduplication",
 		Long:    importLong,
 		Example: importExample,
-		Args:    cobra.ExactArgs(1),
+		Args:    cobra.MinimumNArgs(1),
 		RunE:    p.Connected(p.run),
 	}
 
 	p.AddFlags(cmd)
 	f := cmd.Flags()
 	f.StringVar(&p.name, "name", "", "use a new `name` to import the same input a second time")
-	f.StringVar(&p.template, "topic", "", "store records as JSON payloads; `template` names the topics")
-	f.StringVar(&p.separator, "separator", "", "the `character` between the cells of CSV, if the header is ambiguous")
+	f.StringVar(&p.template, "topic", "", "the `template` for the topics of records, from a file or from Kafka")
+	f.StringVar(&p.separator, "separator", "", "the `character` between CSV cells, if the header is ambiguous")
 	f.BoolVar(&p.sample, "sample", false, "make test data from a TSV file of times, topics and sizes")
 	f.Var(&p.cap, "cap", "with --sample, pad payloads up to this size")
-	f.StringVar(&p.kafka, "kafka", "", "import Kafka records from kcat -J; `template` names the topics")
-	f.StringVar(&p.checkpoints, "checkpoints", "imports/kafka", "save --kafka's offsets below this `topic`")
-	f.BoolVar(&p.skipBad, "skip-bad", false, "leave out malformed lines, and count them")
+	f.BoolVar(&p.skipBad, "skip-bad", false, "leave out malformed lines or records, and count them")
 	f.BoolVar(&p.json, "json", false, "print what was stored as a JSON object")
 	p.Connection.Timeout = &p.timeout
 	f.Var(cli.PositiveDuration(&p.timeout), "timeout", "give up if no message is acknowledged for this long")
 
-	for _, format := range []string{"sample", "kafka"} {
-		cmd.MarkFlagsMutuallyExclusive("topic", format)
-		cmd.MarkFlagsMutuallyExclusive("separator", format)
+	p.kafka.addTo(cmd)
+
+	for _, other := range []string{"topic", "separator", "kafka"} {
+		cmd.MarkFlagsMutuallyExclusive("sample", other)
 	}
+	cmd.MarkFlagsMutuallyExclusive("separator", "kafka")
 	return cmd
 }
 
@@ -141,10 +134,13 @@ func (p *importCmd) run(cmd *cobra.Command, c *client.Client, args []string) err
 		return cli.Usagef("--cap only applies to a sample stream: add --sample")
 	}
 	if cmd.Flags().Changed("kafka") {
-		return p.runKafka(cmd, c, args[0])
+		return p.runKafka(cmd, c, args)
 	}
-	if cmd.Flags().Changed("checkpoints") {
-		return cli.Usagef("--checkpoints only applies to the output of kcat: add --kafka")
+	if err := refuseKafkaFlags(cmd); err != nil {
+		return err
+	}
+	if len(args) > 1 {
+		return cli.Usagef("got %d files: import one at a time", len(args))
 	}
 	options, err := p.fileOptions(cmd)
 	if err != nil {
@@ -300,7 +296,6 @@ type importRun struct {
 	reserved     uint64 // messages that stay in their cluster, such as those of the audit log
 	timesDropped uint64 // messages whose headers have no room for the original time
 	respelled    uint64 // topics that get their composed name
-	missing      uint64 // Kafka offsets without a record, before the last imported one of their partition
 
 	// Accessed only by callbacks, until the publisher is closed.
 	stored, bytes uint64
@@ -414,7 +409,7 @@ func (r *importRun) send(
 
 		// Every export must be importable, even if a message's headers are at their limit.
 		hasTime := line.Time != ""
-		if headers := headersWithTime(line); checkHeaderLimits(headers) == nil {
+		if headers := line.HeadersWithTime(); (message.Draft{Headers: headers}).Validate(0) == nil {
 			line.Headers = headers
 		} else {
 			hasTime = false
@@ -446,6 +441,14 @@ func (r *importRun) send(
 	return nil
 }
 
+// badUnit returns what --skip-bad leaves out.
+func (r *importRun) badUnit() string {
+	if len(r.kafka.connection.Brokers) > 0 {
+		return "bad record"
+	}
+	return "bad line"
+}
+
 func (r *importRun) report(cmd *cobra.Command, took time.Duration) error {
 	if r.json {
 		return cli.JSON(cmd.OutOrStdout(), struct {
@@ -457,11 +460,9 @@ func (r *importRun) report(cmd *cobra.Command, took time.Duration) error {
 			Reserved     uint64  `json:"reserved_messages"`
 			TimesKept    uint64  `json:"times_kept"`
 			TimesDropped uint64  `json:"times_dropped"`
-			Missing      uint64  `json:"missing_offsets,omitzero"`
 			Respelled    uint64  `json:"respelled_topics,omitzero"`
 		}{
-			r.stored, r.bytes, took.Seconds(), r.before, r.skipped, r.reserved, r.timesKept, r.timesDropped, r.missing,
-			r.respelled,
+			r.stored, r.bytes, took.Seconds(), r.before, r.skipped, r.reserved, r.timesKept, r.timesDropped, r.respelled,
 		})
 	}
 
@@ -474,7 +475,7 @@ func (r *importRun) report(cmd *cobra.Command, took time.Duration) error {
 		text += fmt.Sprintf("; %s were stored before", cli.Count(r.before))
 	}
 	if r.skipped > 0 {
-		text += fmt.Sprintf("; %s skipped", cli.Plural(r.skipped, "bad line"))
+		text += fmt.Sprintf("; %s skipped", cli.Plural(r.skipped, r.badUnit()))
 	}
 	if r.reserved > 0 {
 		text += fmt.Sprintf("; %s of reserved topics left out", cli.Plural(r.reserved, "message"))
@@ -482,7 +483,7 @@ func (r *importRun) report(cmd *cobra.Command, took time.Duration) error {
 
 	if r.timesKept > 0 {
 		text += fmt.Sprintf("\nMessages get the time of the import. The original time of %s is in the header %s.",
-			cli.Plural(r.timesKept, "message"), originalTimeHeader)
+			cli.Plural(r.timesKept, "message"), messagefile.OriginalTimeHeader)
 	}
 	if r.timesDropped > 0 {
 		text += fmt.Sprintf("\nThe original time of %s wasn't kept, because the size limit for headers left "+
@@ -491,10 +492,6 @@ func (r *importRun) report(cmd *cobra.Command, took time.Duration) error {
 	if r.respelled > 0 {
 		text += fmt.Sprintf("\nThe import has changed the name of %s to Unicode's composed form (NFC), which looks the "+
 			"same. New topics must have that form.", cli.Plural(r.respelled, "topic"))
-	}
-	if r.missing > 0 {
-		text += fmt.Sprintf("\nThe import has no record for %s. That is normal with compaction, transactions or "+
-			"skipped lines. Otherwise Kafka has removed records, or kcat has left them out.", cli.Plural(r.missing, "offset"))
 	}
 	_, err := fmt.Fprintln(cmd.ErrOrStderr(), text)
 	return err

@@ -102,7 +102,7 @@ func (m *mirrorCmd) run(cmd *cobra.Command, args []string) error {
 
 	metrics := newMirrorMetrics(m.name)
 	if m.metricsAddr != "" {
-		stop, err := metrics.serve(m.metricsAddr)
+		stop, err := serveMetrics(metrics.registry, m.metricsAddr)
 		if err != nil {
 			return err
 		}

@@ -1,18 +1,12 @@
 package main
 
 import (
-	"fmt"
-	"net"
-	"net/http"
 	"strings"
-	"time"
 
 	"chorale/client/mirror"
-	"chorale/node/monitor"
 
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/client_golang/prometheus/promauto"
-	"github.com/prometheus/client_golang/prometheus/promhttp"
 )
 
 // mirrorMetrics are the metrics of chorale mirrors run. A mirror is a process outside the nodes, so it serves its own.
@@ -86,19 +80,4 @@ func (m *mirrorMetrics) watch(instance *mirror.Mirror) {
 	gauge("seq", "The source is copied up to this seq.", func(s status) float64 { return float64(s.Position.Seq()) })
 	gauge("source_seq", "The newest seq that the source has reported.",
 		func(s status) float64 { return float64(s.SourceSeq) })
-}
-
-// serve serves /metrics in the background, until stop is called.
-func (m *mirrorMetrics) serve(address string) (stop func() error, err error) {
-	l, err := net.Listen("tcp", address)
-	if err != nil {
-		return nil, fmt.Errorf("--metrics-addr: %w. Choose a free address, such as 127.0.0.1:7079", err)
-	}
-
-	mux := http.NewServeMux()
-	mux.Handle("GET /metrics", promhttp.HandlerFor(monitor.MarkExperimental(m.registry), promhttp.HandlerOpts{}))
-	const timeout = time.Minute
-	server := &http.Server{Handler: mux, ReadTimeout: timeout, WriteTimeout: timeout}
-	go server.Serve(l) // it returns when the server is closed
-	return server.Close, nil
 }

@@ -58,7 +58,7 @@ var layers = [][]string{
 	{"docs/examples/deletions", "docs/examples/snapshot", "node/choraletest"},
 
 	{"jepsen/history", "jepsen/procs", "jepsen/remains"},
-	{"jepsen/check/model", "jepsen/history/record", "jepsen/procs/procstest"},
+	{"jepsen/check/model", "jepsen/history/record", "jepsen/procs/kafkabroker", "jepsen/procs/procstest"},
 	{"jepsen/check", "jepsen/consumers"},
 	{"jepsen/check/judge"},
 	{"jepsen/chaos/admin", "jepsen/chaos/faultfs", "jepsen/chaos/netns", "jepsen/chaos/wallclock"},
@@ -70,7 +70,7 @@ var layers = [][]string{
 
 	{"cmd/bench/accounts", "cmd/bench/live", "cmd/bench/load", "cmd/bench/tipbench", "cmd/internal/cli"},
 	{"cmd/bench/crowd", "cmd/bench/volume", "cmd/internal/messagefile"},
-	{"cmd/bench", "cmd/bench/compare", "cmd/internal/kcat"},
+	{"cmd/bench", "cmd/bench/compare", "cmd/internal/kafka"},
 	{"cmd/chorale", "cmd/chorale-chaos", "cmd/demo"},
 	{"deploy/release", "deploy/release/setlicense", "deploy/release/setmodule"},
 }

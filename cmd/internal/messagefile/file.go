@@ -88,7 +88,7 @@ func Open(r *io.SectionReader, o Options) (File, error) {
 		return File{}, errTextOutput
 	case kcatOutput.Match(head) && o.Topic == nil:
 		return File{}, cli.Usagef(
-			"this is the output of kcat: to import it, add --kafka with a template such as 'orders/{key}'")
+			"this is the output of kcat: let the import read from the brokers instead, with --kafka")
 	case sampleStream.Match(head) && o.Topic == nil:
 		return File{}, ErrSample
 	case jsonArray.Match(head), jsonIndented.Match(head):
