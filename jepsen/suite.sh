@@ -74,6 +74,9 @@ case $name in
     needs openssl curl chromium
     tool grpcurl
     run client/interop -timeout 10m -v -run 'TestTools$' . -tools "$@" ;;
+  kafka) ## the import from a real Kafka broker (needs java, mvn); ARGS='-run TestRate -records 3000000' times it
+    needs java mvn
+    run jepsen/kafka -timeout 20m -v . -chorale "$bin/chorale" "$@" ;;
   members) ## 5,000 messages per second while nodes are added, removed and replaced; ARGS='-rounds 20'
     run jepsen/e2e -parallel 1 -v -run 'TestLife$|TestMembers$' . -rate 5000 -rounds 20 -calm 3s -gap 2s "$@" ;;
   mutations) ## the simulation finds all planted bugs
@@ -110,17 +113,20 @@ case $name in
     git archive "$OLD" | tar -xC "$old"
     $GO build -C "$old" -ldflags "-s -w -X main.version=$OLD" -o "$old/chorale" ./cmd/chorale
     run jepsen/e2e -timeout 10m -v -run 'TestUpgrade$' . -old "$old/chorale" "$@" ;;
-  short) ## short versions of alerts, console, engines, interop, objects and planted, as in make test-all
+  short) ## short versions of alerts, console, engines, interop, kafka, objects and planted, as in make test-all
     export OPTIONAL=yes
     failed=
     timed objects -run 'TestObjectStore|TestCrowdDuringFailures' -history 256 -local 128 -rounds 1 \
       -kept 16 -clients 300 -outage 10s || failed=' objects'
-    # planted waits most of the time, so it runs beside the others.
+    # kafka and planted wait most of the time, so they run beside the others.
+    timed kafka &
+    kafka=$!
     if [ "$(uname)" = Linux ]; then timed planted; else echo 'SKIPPED the suite planted, because it needs Linux'; fi &
     for suite in alerts 'console -topics 20000' engines interop; do
       timed $suite || failed="$failed ${suite%% *}"
     done
     wait $! || failed="$failed planted"
+    wait $kafka || failed="$failed kafka"
     [ -z "$failed" ] || { echo "FAILED suites:$failed"; exit 1; } ;;
   tools) ## no test: installs grpcurl and the S3 server versitygw in bin/tools; ARGS=actionlint installs that
     for program in ${*:-grpcurl versitygw}; do tool "$program"; done ;;

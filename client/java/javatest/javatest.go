@@ -68,7 +68,7 @@ func download(client, dir string) error {
 	maven := Maven(client, "dependency:copy-dependencies", "-DincludeScope=runtime", "-DoutputDirectory="+draft,
 		"-Dchorale.target="+filepath.Join(draft, "target"))
 	if out, err := maven.CombinedOutput(); err != nil {
-		return fmt.Errorf("get the libraries of the Java client: %w\n%s", err, out)
+		return fmt.Errorf("get the Java libraries: %w\n%s", err, out)
 	}
 
 	err = os.Rename(draft, dir)
