@@ -158,7 +158,7 @@ func TestParseJSONErrors(t *testing.T) {
 		`{"topic": "a//b", "payload": ""}`:                         "a//b",
 		`{"topic": "a", "payload": "", "header": []}`:              `unknown field "header"`,
 		`{"topic": "a", "payload": {"id": 1}}`:                     "tojson",
-		`{"topic": "a", "payload": "x", "payload_base64": "eA=="}`: "both",
+		`{"topic": "a", "payload": "x", "payload_base64": "eQ=="}`: "both",
 		`{"topic": "a", "payload_base64": "?"}`:                    "base64",
 		`{"topic": "a", "payload": "", "headers": [{"key": "k"}]}`: "value is missing",
 		`{"topic": "a", "payload": "x`:                             "unexpected EOF",

@@ -9,6 +9,7 @@ import (
 	"regexp"
 	"slices"
 	"strings"
+	"unicode"
 	"unicode/utf8"
 
 	"chorale/cmd/internal/cli"
@@ -71,7 +72,7 @@ func openCSV(text text, o Options) (File, error) {
 		return File{}, why
 	case 1:
 		t := fitting[0]
-		return File{Entries: text.entries(t.read), Unit: "line", Note: t.note()}, nil
+		return File{Entries: text.entries(t.read), Unit: "line", Note: t.note(), Separator: t.Separator}, nil
 	}
 	return File{}, fmt.Errorf("line %d: the separator could be %q or %q: choose one with --separator",
 		fitting[0].line, fitting[0].Separator, fitting[1].Separator)
@@ -217,6 +218,9 @@ func (t *table) message(cells []string) (Entry, error) {
 	if headers := []byte(cell("headers")); len(headers) > 0 && json.Unmarshal(headers, &j.Headers, strict) != nil {
 		return Entry{}, errors.New(`the headers must be a JSON list such as [{"key": "k", "value": "v"}]`)
 	}
+	if cell("payload_binary") != "" { // it would become an empty payload
+		return Entry{}, errors.New("text can't hold the column payload_binary: import Parquet, or use payload_base64")
+	}
 	if err := checkName("topic", j.Topic); err != nil {
 		return Entry{}, err
 	}
@@ -250,7 +254,7 @@ func (r *rows) next() ([]string, error) {
 		// A quote within a cell means nothing, as in 5" or {"id": 1}. The library's LazyQuotes would allow that too, but
 		// would also let a quote that is never closed swallow the following rows.
 		if errors.Is(err, csv.ErrBareQuote) && r.first == r.lines.Number {
-			cells = strings.Split(string(r.line), string(r.csv.Comma))
+			cells = r.splitLine()
 			if !slices.ContainsFunc(cells, func(c string) bool { return strings.HasPrefix(strings.TrimSpace(c), `"`) }) {
 				err = nil
 			}
@@ -270,6 +274,17 @@ func (r *rows) next() ([]string, error) {
 	}
 }
 
+// splitLine returns the cells of the last line, without regard to quotes.
+func (r *rows) splitLine() []string {
+	cells := strings.Split(strings.TrimRight(string(r.line), "\r"), string(r.csv.Comma))
+	if r.csv.TrimLeadingSpace {
+		for i := range cells {
+			cells[i] = strings.TrimLeftFunc(cells[i], unicode.IsSpace)
+		}
+	}
+	return cells
+}
+
 // Read is for the library.
 func (r *rows) Read(p []byte) (int, error) {
 	for len(r.unread) == 0 {
@@ -281,7 +296,7 @@ func (r *rows) Read(p []byte) (int, error) {
 		if err != nil {
 			return 0, err
 		}
-		if begins && (len(line) == 0 || (r.first == 1 && separatorLine.Match(line))) {
+		if begins && (isBlank(line) || (r.first == 1 && separatorLine.Match(line))) {
 			continue
 		}
 

@@ -47,6 +47,8 @@ type File struct {
 	Entries Entries // each loop starts at the beginning
 	Unit    string  // what Entry.Number counts: "line", "row" or "record"
 	Note    string  // what the user should know about how the file is read, or ""
+
+	Separator rune // of CSV, or 0
 }
 
 // ErrSample means that the file is for Sample.
@@ -63,6 +65,7 @@ var (
 	jsonIndented = regexp.MustCompile(`^\s*\{[ \t]*[\r\n]\s*"`)
 	jsonFirst    = regexp.MustCompile(`^\s*(\{|$)`)
 	jsonLater    = regexp.MustCompile(`[\r\n]\{\s*"[^"]`)
+	endsWithCR   = regexp.MustCompile(`^[^\r\n]*\r+([^\r\n]|$)`) // Python on Windows can end lines with CR CR LF
 
 	errTextOutput = cli.Usagef("this is the text output of chorale subscribe, which has no headers: use chorale export")
 )
@@ -74,8 +77,7 @@ func Open(r *io.SectionReader, o Options) (File, error) {
 	if err != nil {
 		return File{}, err
 	}
-	end := bytes.IndexAny(head, "\r\n")
-	text.crOnly = end >= 0 && head[end] == '\r' && !bytes.HasPrefix(head[end:], []byte("\r\n"))
+	text.crOnly = endsWithCR.Match(head)
 
 	switch {
 	case bytes.HasPrefix(head, []byte(ParquetMagic)):
@@ -210,10 +212,11 @@ func noteUnusedColumns(names []string, binary string) string {
 }
 
 // eitherForm returns a part of a message that a file has as text or in binary. nil stands for an absent form.
+// An export has both forms for some values.
 func eitherForm(name string, text, binary []byte) ([]byte, error) {
 	switch {
-	case text != nil && len(binary) > 0:
-		return nil, fmt.Errorf("the %s is given both as text and in binary: leave out one of them", name)
+	case text != nil && len(binary) > 0 && !bytes.Equal(text, binary):
+		return nil, fmt.Errorf("the %s is given both as text and in binary, and they differ: leave out one of them", name)
 	case text != nil:
 		return text, nil
 	case binary == nil:

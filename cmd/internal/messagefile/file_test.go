@@ -54,6 +54,7 @@ func saved(text string) []string {
 	return []string{
 		text, wide, "\ufeff" + text, "\n\n" + text + "\n\n", strings.TrimSuffix(text, "\n"),
 		strings.ReplaceAll(text, "\n", "\r\n"), strings.ReplaceAll(text, "\n", "\r"),
+		strings.ReplaceAll(text, "\n", "\r\r\n"),
 	}
 }
 
@@ -61,7 +62,7 @@ func TestMessagesInEachFormat(t *testing.T) {
 	const want = `a/Zoë={"n": 1}|b=|c=007`
 	const objects = `{"topic":"a/Zoë","payload":"{\"n\": 1}"}` + "\n" +
 		`{"Topic":"b","payload":"","headers":null}` + "\n" +
-		`{"topic":"c","payload":null,"payload_base64":"MDA3"}` + "\n"
+		`{"topic":"c","payload":"007","payload_base64":"MDA3"}` + "\n"
 	for _, clean := range []string{
 		objects,
 		strings.ReplaceAll(objects, `{"t`, "{\n  \"t"),
@@ -86,6 +87,8 @@ func TestRecords(t *testing.T) {
 		{"id,note\n1/2,\"two\n\nlines\"\n*,5\"\n",
 			`a/1%2F2={"id":"1/2","note":"two\n\nlines"}|a/%2A={"id":"*","note":"5\""}`},
 		{"id,note\r\n1,\"a\r\n\r\nb\nc\"\r\n2,5\"\r\n", `a/1={"id":"1","note":"a\r\n\r\nb\nc"}|a/2={"id":"2","note":"5\""}`},
+		{"id,note\r\r\n1,\"a\r\nb\"\r\r\n\r\r\n2,5\"\r\r\n", `a/1={"id":"1","note":"a\r\nb"}|a/2={"id":"2","note":"5\""}`},
+		{"note, id\n5\", 1\n", `a/1={"note":"5\"","id":"1"}`},
 		{"id\n1\n", `a/1={"id":"1"}`},
 		{`{"id": 12345678901234567890, "x": [1.50, "\u00e9"]}`,
 			`a/12345678901234567890={"id":12345678901234567890,"x":[1.50,"\u00e9"]}`},
@@ -133,6 +136,11 @@ func TestRefusals(t *testing.T) {
 		{"[{\"id\": \"\xe9\"}, 7, {}]", "a", "malformed line 2: this is no JSON object"},
 		{`[{"id": 1}, {"id": 2}`, "a", "refused: record 3: invalid JSON"},
 		{`{"topic": "a", "payload": "1", "payload": "2"}`, "", "twice"},
+		{`{"topic": "a", "payload": "1", "payload_base64": "Mg=="}`, "", "they differ"},
+		{`{"event": "deleted", "topic": "a", "payload": "1"}`, "", "unknown event"},
+		{`{"event": "deleted", "topic": "a", "payload_base64": "/w=="}`, "", "unknown event"},
+		{`{"event": "end", "user": 7, "payload": {}}`, "", "unknown event"},
+		{"topic,payload,payload_binary\na,,\\xFF\n", "", "malformed line 2: text can't hold"},
 		{`{"account": "a"}`, "", "--topic"},
 		{"Report\n" + `{"topic": "a", "payload": "1"}`, "", "malformed line 1: invalid JSON"},
 	} {

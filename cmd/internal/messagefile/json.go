@@ -126,19 +126,20 @@ func parseMessage(text []byte) (e Entry, err error) {
 	var j jsonMessage
 	if err = json.Unmarshal(text, &j, strict); err != nil { // other events have other fields
 		var other struct {
-			Event string `json:"event,case:ignore"`
+			Event   string         `json:"event,case:ignore"`
+			Payload jsontext.Value `json:"payload,case:ignore"`
 		}
 		if json.Unmarshal(text, &other) != nil {
 			return e, explainJSON(text, err)
 		}
-		j.Event = other.Event
+		j.Event, j.Payload = other.Event, jsonText(other.Payload)
 	}
 
 	switch {
 	case j.Event == "error":
 		return e, errors.New("the subscription that wrote this file ended with an error at this line, " +
 			"so messages may be missing")
-	case slices.Contains(otherEvents, j.Event):
+	case slices.Contains(otherEvents, j.Event) && j.Payload == nil && j.PayloadBase64 == nil:
 		return e, ErrNoMessage
 	case j.Event != "" && j.Event != "message":
 		return e, fmt.Errorf("unknown event %.40q: %s", j.Event, wantMessage)
