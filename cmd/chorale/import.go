@@ -3,7 +3,6 @@ package main
 import (
 	"cmp"
 	"context"
-	"crypto/sha256"
 	"errors"
 	"fmt"
 	"io"
@@ -27,9 +26,6 @@ import (
 // An import can be interrupted, and repeating it must not store a line twice. A progress file could disagree with the
 // cluster. So the import derives its producer ID from the hash of the input, and numbers the messages from 1. The
 // cluster remembers the last number of each producer: if that is 700, the next run begins with message 701.
-//
-// A message that the cluster refuses uses up its number too, so the next run would skip it and report success. To
-// prevent that, the import leaves a mark: it uses a number of a second producer, the marker, which later runs check.
 
 const importLong = `Publish the messages of a file: Parquet, JSON lines, a JSON array, or CSV or TSV with a header.
 The command recognizes the format by the content. Text can be UTF-8 or UTF-16, and compressed
@@ -198,57 +194,20 @@ func (r *importRun) store(cmd *cobra.Command, c *client.Client, plan importPlan)
 
 	r.bar.Add(int(r.before))
 	begun := time.Now()
-	err = r.publish(cmd, pub, plan.Entries)
+	err = r.publish(cmd, c, pub, plan)
 	r.bar.Close()
 	reported := r.report(cmd, time.Since(begun)) // after an error, too
 
-	if r.stored > 0 && !r.sample && (plan.malformed || r.refusedTopic != "") {
-		first := plan.first[0]
-		err = errors.Join(err, mark(context.WithoutCancel(ctx), c, first.marker, first.topic, r.timeout))
-	}
 	if r.refusedTopic != "" {
-		return errors.Join(err, mark(ctx, c, markerOf(plan.id), r.refusedTopic, r.timeout))
+		return errors.Join(err, r.mark(cmd, c, marker{markerOfRefusals(plan.id), r.refusedTopic}))
 	}
-	if err != nil || r.before == 0 {
-		return cmp.Or(err, r.checkReadAny(), reported)
+	if err == nil && r.before > 0 {
+		err = r.checkEarlierRuns(ctx, c, plan)
 	}
-
-	marks, err := lastNumber(ctx, c, markerOf(plan.id))
-	switch {
-	case marks > 0:
-		err = errors.New("the import is incomplete: the cluster has refused lines of an earlier run. They are missing, " +
-			"although the summary counts them as stored before. Use chorale publish for them")
-	case err == nil:
-		err = r.checkKept(ctx, c)
+	if err == nil && !plan.malformed {
+		err = r.markIncomplete(cmd, c, plan, false)
 	}
-	return cmp.Or(err, reported)
-}
-
-// markerOf returns the producer that has used a number if the cluster has refused lines of an import.
-func markerOf(id client.ProducerID) client.ProducerID {
-	sum := sha256.Sum256(id[:])
-	return client.ProducerID(sum[:])
-}
-
-// probe returns a message with a condition that can't hold. The refusal tells the last seq of the topic.
-func probe(name string) client.Message {
-	return client.Message{Topic: name, ExpectedLastSeq: new(uint64(1 << 62))}
-}
-
-// mark uses a number of a marker, without storing a message.
-func mark(ctx context.Context, c *client.Client, marker client.ProducerID, name string, limit time.Duration) error {
-	pub, err := c.Publisher(client.PublisherOptions{Producer: marker, GiveUpAfter: limit})
-	if err != nil {
-		return err
-	}
-	defer pub.Close(ctx)
-
-	_, err = pub.Publish(ctx, probe(name)).Wait(ctx)
-	if errors.As(err, new(*client.ConditionError)) {
-		return nil
-	}
-	return fmt.Errorf("couldn't record that lines were left out, so a repeated import may not report them as missing: %w",
-		err)
+	return cmp.Or(err, r.checkReadAny(), reported)
 }
 
 // inputFile is an input that can be read several times.
@@ -362,11 +321,11 @@ func (r *importRun) countStored(payloadBytes int, hasTime bool) {
 }
 
 // publish sends the lines that aren't stored yet. It stops at the first error, and waits for the messages in flight.
-func (r *importRun) publish(cmd *cobra.Command, pub *publisher, source messagefile.Entries) error {
+func (r *importRun) publish(cmd *cobra.Command, c *client.Client, pub *publisher, plan importPlan) error {
 	ctx, stop := context.WithCancelCause(cmd.Context())
 	defer stop(nil)
 
-	err := r.send(ctx, stop, cmd, pub, source)
+	err := r.send(ctx, stop, cmd, c, pub, plan)
 	closed := pub.finish(ctx)
 	if cause := context.Cause(ctx); cause != nil {
 		return cause
@@ -375,11 +334,12 @@ func (r *importRun) publish(cmd *cobra.Command, pub *publisher, source messagefi
 }
 
 func (r *importRun) send(
-	ctx context.Context, stop context.CancelCauseFunc, cmd *cobra.Command, pub *publisher, source messagefile.Entries,
+	ctx context.Context, stop context.CancelCauseFunc, cmd *cobra.Command, c *client.Client, pub *publisher,
+	plan importPlan,
 ) error {
 	number := uint64(0)
 	r.counts = map[string]uint64{}
-	for line, err := range source {
+	for line, err := range plan.Entries {
 		if bad, ok := errors.AsType[*tsv.LineError](err); ok {
 			err = r.at(bad.Number, errors.New(bad.Reason))
 			if !r.skipBad {
@@ -436,6 +396,16 @@ func (r *importRun) send(
 		})
 		if err != nil {
 			return r.at(line.Number, err)
+		}
+
+		// The mark waits for the first message, which proves to a later run that the mark is of the same file.
+		if number == r.before+1 && (plan.most.Topics > 1 || plan.malformed) {
+			if err := cmp.Or(pub.Flush(ctx), ctx.Err()); err != nil {
+				return err
+			}
+			if err := r.markIncomplete(cmd, c, plan, true); err != nil {
+				return err
+			}
 		}
 	}
 	return nil

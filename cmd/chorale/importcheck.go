@@ -27,12 +27,6 @@ import (
 
 // This file has the checks by which an import stores all of a file, or nothing. If it stopped in the middle, the user
 // would repair the file. That changes the hash, so the first lines would be stored twice.
-//
-// With --skip-bad or a quota, an import does store only a part. It then leaves a mark that depends on its first
-// message. An import of a new file looks for the marks of its own first messages, and so recognizes a repaired file.
-
-// repairedLines is how many messages a repair can add before the first one of the old file, and still be recognized.
-const repairedLines = 10
 
 // importPlan is what an import knows after it has checked a file.
 type importPlan struct {
@@ -40,15 +34,10 @@ type importPlan struct {
 	id        client.ProducerID
 	most      topic.Usage // of the topic limit, if each message had a new topic
 	malformed bool        // some lines are skipped
-	first     []firstMessage
+	starts    []marker    // of the first messages; a sample has none
 
 	// The first and the last message that the cluster would refuse. Those that an earlier run has stored don't matter.
 	refusals []refusal
-}
-
-type firstMessage struct {
-	topic  string
-	marker client.ProducerID
 }
 
 type refusal struct {
@@ -84,7 +73,11 @@ func (r *importRun) prepare(
 		return plan, err
 	}
 
-	plan.id, err = r.producerOf(ctx, file)
+	plan.id, err = r.producerOf(ctx, file, plan.Separator)
+	if err != nil {
+		return plan, err
+	}
+	incomplete, err := anyIncomplete(ctx, c, plan.starts) // first, in case another run of this file is just starting
 	if err != nil {
 		return plan, err
 	}
@@ -98,8 +91,8 @@ func (r *importRun) prepare(
 			return plan, r.notStored(refused.why)
 		}
 	}
-	if err := r.checkRepaired(ctx, c, plan); err != nil {
-		return plan, err
+	if incomplete && r.before == 0 {
+		return plan, r.notStored(errEdited)
 	}
 	return plan, r.checkTopicLimit(ctx, c, status, plan.most, surveyed.Entries)
 }
@@ -109,8 +102,8 @@ func (r *importRun) notStored(why error) error {
 	if r.before == 0 {
 		return fmt.Errorf("%w\nNothing was imported", why)
 	}
-	return fmt.Errorf("%w\nAn earlier run has stored the first %s. If you change the file, remove them from it, "+
-		"or they are stored twice", why, cli.Plural(r.before, "message"))
+	return fmt.Errorf("%w\nAn earlier run has stored the first %s. If you change the file, remove them from it",
+		why, cli.Plural(r.before, "message"))
 }
 
 // publishRules returns a function that fails if a message exceeds the payload limit or the caller's rights.
@@ -170,9 +163,8 @@ func (r *importRun) survey(
 
 		r.bar.Add(1)
 		plan.most = plan.most.With(e.Topic, partitions.add(e.Topic))
-		if len(plan.first) <= repairedLines {
-			sum := sha256.Sum256(fmt.Appendf(nil, "first %q %q %q %q %q", r.name, e.Topic, e.Time, e.Headers, e.Payload))
-			plan.first = append(plan.first, firstMessage{norm.NFC.String(e.Topic), client.ProducerID(sum[:])})
+		if len(plan.starts) <= addedMessages && !r.sample {
+			plan.starts = append(plan.starts, r.markerOfStart(e))
 		}
 		if err := allows(e.Message); err != nil {
 			plan.refusals = append(plan.refusals[:min(len(plan.refusals), 1)],
@@ -183,7 +175,9 @@ func (r *importRun) survey(
 }
 
 // producerOf derives a producer ID from the text of a file, and from the flags that change its messages.
-func (p *importCmd) producerOf(ctx context.Context, file *io.SectionReader) (id client.ProducerID, err error) {
+func (p *importCmd) producerOf(
+	ctx context.Context, file *io.SectionReader, separator rune,
+) (id client.ProducerID, err error) {
 	text, err := tsv.Decompress(io.NewSectionReader(file, 0, file.Size()))
 	if err != nil {
 		return id, err
@@ -197,29 +191,13 @@ func (p *importCmd) producerOf(ctx context.Context, file *io.SectionReader) (id 
 	if p.template != "" {
 		fmt.Fprintf(hash, "topic %q", p.template)
 	}
+	if separator != 0 {
+		fmt.Fprintf(hash, "separator %q", separator)
+	}
 	if _, err := io.Copy(hash, cli.Interruptible(ctx, text)); err != nil {
 		return id, err
 	}
 	return client.ProducerID(hash.Sum(nil)), nil
-}
-
-// checkRepaired fails if a new file begins like one of which an import has stored only a part.
-func (r *importRun) checkRepaired(ctx context.Context, c *client.Client, plan importPlan) error {
-	if r.before > 0 {
-		return nil
-	}
-
-	for _, m := range plan.first {
-		marks, err := lastNumber(ctx, c, m.marker)
-		if err != nil {
-			return err
-		}
-		if marks > 0 {
-			return r.notStored(errors.New("the file begins like one whose other lines were imported, after some were " +
-				"skipped or refused. Import a file with only the missing lines, or choose a new --name to store all lines again"))
-		}
-	}
-	return nil
 }
 
 // partitionSet holds the names of partitions.
@@ -293,8 +271,17 @@ func (r *importRun) checkTopicLimit(
 	return nil
 }
 
-// checkKept fails if the cluster no longer has messages that earlier runs have stored.
-func (r *importRun) checkKept(ctx context.Context, c *client.Client) error {
+// checkEarlierRuns fails if the cluster has refused messages of earlier runs, or no longer has them.
+func (r *importRun) checkEarlierRuns(ctx context.Context, c *client.Client, plan importPlan) error {
+	marks, err := lastNumber(ctx, c, markerOfRefusals(plan.id))
+	if err != nil {
+		return err
+	}
+	if marks > 0 {
+		return errors.New("the import is incomplete: the cluster has refused lines of an earlier run. They are missing, " +
+			"although the summary counts them as stored before. Use chorale publish for them")
+	}
+
 	names := respell.Names{Target: c, Options: r.names.Options}
 	defer names.Close(ctx)
 	want := map[string]uint64{}

@@ -6,8 +6,11 @@ import (
 	"io"
 	"strings"
 	"testing"
+	"time"
 
 	"chorale/client"
+	"chorale/cmd/internal/cli"
+	"chorale/cmd/internal/messagefile"
 	"chorale/internal/must"
 )
 
@@ -71,6 +74,49 @@ func TestImportRecognizesRepairedFile(t *testing.T) {
 	r.importsText(jsonLines("a/1", "1"), "^exit 0")
 	r.wantPayloads("a/**", "2 3 1")
 	r.importsText(jsonLines("a/1", "1")+rest, "^exit 0: 3 messages stored", "--name=again")
+}
+
+// TestImportRecognizesEditedFile stops an import in the middle: a fatal error and a kill leave the same marks.
+func TestImportRecognizesEditedFile(t *testing.T) {
+	r := newImportRig(t)
+	file := jsonLines("a/1", "1", "a/2", "2", "a/3", "3")
+	edited := jsonLines("a/0", "0", "a/1", "1", "a/2", "two", "a/3", "3")
+
+	cmd, c := newImportCmd(), r.cluster.Client()
+	cmd.SetContext(t.Context())
+	cmd.SetErr(io.Discard)
+	first := importRun{importCmd: &importCmd{timeout: time.Minute}, bar: &cli.Progress{}}
+	first.names = first.namesIn(cmd, c)
+	content := io.NewSectionReader(strings.NewReader(file), 0, int64(len(file)))
+	plan, err := first.prepare(cmd, c, content, messagefile.Options{})
+	must.OK(t, err)
+	whole := plan.Entries
+	plan.Entries = func(yield func(messagefile.Entry, error) bool) {
+		for e := range whole {
+			if e.Number == 3 {
+				yield(e, io.ErrUnexpectedEOF)
+				return
+			}
+			yield(e, nil)
+		}
+	}
+	if err := first.store(cmd, c, plan); err != io.ErrUnexpectedEOF {
+		t.Fatalf("got %v", err)
+	}
+
+	r.importsText(edited, "^exit 1.*repeat it with the unchanged file.*Nothing was imported")
+	r.importsText(file, "^exit 0: 1 message stored.*2 were stored before")
+	r.wantPayloads("a/**", "1 2 3")
+
+	// After a complete import, another file is new.
+	r.importsText(file, "^exit 0: 0 messages stored")
+	r.importsText(edited, "^exit 0: 4 messages stored")
+}
+
+func TestImportWithAnotherSeparator(t *testing.T) {
+	r := newImportRig(t)
+	r.importsText("a;b,c\n1;2,3\n", "^exit 0.*1 message stored", "--topic=t", "--separator=;")
+	r.importsText("a;b,c\n1;2,3\n", "^exit 0.*1 message stored", "--topic=t", "--separator=,")
 }
 
 // TestImportContinues pins how an import finds its producer, because clusters remember interrupted imports by it.
