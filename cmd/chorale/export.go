@@ -32,8 +32,8 @@ The name of --file chooses the format, unless you set --format:
 
 Add .gz or .zst to compress JSON lines. Any other extension needs --format.
 
-A payload that isn't UTF-8 is in payload_binary (Parquet) or payload_base64 (JSON). A field without
-a value is null. The file appears only when it is complete. It replaces an earlier one, and keeps
+A payload that isn't UTF-8 is in payload_binary (Parquet) or payload_base64 (JSON). The field payload
+is then null. The file appears only when it is complete. It replaces an earlier one, and keeps
 that file's permissions.
 
 Deleted topics are left out. The command lists on stderr the deletions that happened within the
@@ -49,7 +49,7 @@ const exportExample = `  chorale export 'orders/**' --file orders.parquet
   chorale export 'config/**' --from latest | chorale import - --context staging`
 
 const lateFieldWarning = `WARNING: a field has its first value in line %d. Query engines guess types from the first
-lines, so they can fail or lose such values. Let them sample the whole file, or export Parquet.
+lines, so they can fail on that field. Let them sample the whole file, or export Parquet.
 `
 
 const formatParquet = "parquet"
@@ -186,8 +186,8 @@ func (e *exportCmd) run(cmd *cobra.Command, c *client.Client, filters []string) 
 	if result.Messages == 0 {
 		hintFilters(cmd.Context(), c, errs, filters)
 	}
-	if lines, ok := w.(*jsonWriter); ok && lines.typedAfter > sampledLines {
-		fmt.Fprintf(errs, lateFieldWarning, lines.typedAfter)
+	if lines, ok := w.(*jsonWriter); ok && lines.typedAfter() > sampledLines {
+		fmt.Fprintf(errs, lateFieldWarning, lines.typedAfter())
 	}
 
 	result.Until = sub.Position().Seq()

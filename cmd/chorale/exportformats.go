@@ -2,6 +2,7 @@ package main
 
 import (
 	"bufio"
+	"cmp"
 	"encoding/binary"
 	"io"
 	"time"
@@ -29,7 +30,7 @@ type batchWriter interface {
 }
 
 // exportRow is a message in an export. Bytes that are UTF-8 go into a text field, so that other tools can query them
-// directly. Other bytes go into a binary field. A field without a value is null.
+// directly. Other bytes go into a binary field. A field without a value is nil.
 //
 // Each field that can be null must be a pointer, because parquet-go 0.32 writes some nulls of other types as empty.
 type exportRow struct {
@@ -73,47 +74,62 @@ func textOrBinary(b []byte) (*string, *[]byte) {
 	return nil, new(b)
 }
 
-// filled returns a bit for each field that can be null, and has a value in this row or in one of its headers.
-func (row *exportRow) filled() (fields uint8) {
-	mark := func(first int, has ...bool) {
-		for i := range has {
-			if has[i] {
-				fields |= 1 << (first + i)
-			}
-		}
-	}
-
-	mark(0, row.Publisher != nil, row.Payload != nil, row.PayloadBinary != nil)
-	for _, h := range row.Headers {
-		mark(3, h.Key != nil, h.KeyBinary != nil, h.Value != nil, h.ValueBinary != nil)
-	}
-	return fields
-}
-
 // jsonWriter writes JSON lines.
+//
+// Query engines take a field's type from the first lines. If it is null or absent in all of them, DuckDB and Polars
+// silently read its later values as null. So the publisher and the binary fields are "" instead of null. The text
+// fields stay null for binary data, because "" is a value that they can have.
 type jsonWriter struct {
 	lines      *bufio.Writer
 	compressor io.Closer // or nil
 
-	written uint64
-	filled  uint8 // the fields that have had a value
-	// typedAfter is how many lines a reader must sample to see a value of each field that has any.
-	typedAfter uint64
+	written             uint64
+	payload, key, value jsonField
+}
+
+// jsonField is what has been written to a text field and its binary field.
+type jsonField struct {
+	firstText   uint64 // a line, or 0
+	binaryFirst bool
+}
+
+// binaryForm returns the value of the binary field in a line. If the first lines have only binary values, it repeats
+// the text, which an engine may then read as null.
+func (f *jsonField) binaryForm(line uint64, text *string, binary *[]byte) *[]byte {
+	if text == nil {
+		f.binaryFirst = f.binaryFirst || f.firstText == 0
+		return binary
+	}
+
+	f.firstText = cmp.Or(f.firstText, line)
+	if f.binaryFirst && f.firstText > sampledLines {
+		return new([]byte(*text))
+	}
+	return &[]byte{}
 }
 
 func (w *jsonWriter) writeBatch(messages []client.Delivery) error {
 	for _, d := range messages {
+		w.written++
 		row := toExportRow(d)
+		row.Publisher = new(d.Publisher())
+		row.PayloadBinary = w.payload.binaryForm(w.written, row.Payload, row.PayloadBinary)
+		for i := range row.Headers {
+			h := &row.Headers[i]
+			h.KeyBinary = w.key.binaryForm(w.written, h.Key, h.KeyBinary)
+			h.ValueBinary = w.value.binaryForm(w.written, h.Value, h.ValueBinary)
+		}
+
 		if err := printJSONLine(w.lines, &row); err != nil {
 			return err
 		}
-
-		w.written++
-		if filled := w.filled | row.filled(); filled != w.filled {
-			w.filled, w.typedAfter = filled, w.written
-		}
 	}
 	return w.lines.Flush()
+}
+
+// typedAfter returns how many lines a reader must sample to see a value of each field that has any.
+func (w *jsonWriter) typedAfter() uint64 {
+	return max(w.payload.firstText, w.key.firstText, w.value.firstText)
 }
 
 func (w *jsonWriter) Close() error {

@@ -87,14 +87,24 @@ func TestExportHasMicroseconds(t *testing.T) {
 }
 
 func TestExportHasAllFieldsInEachLine(t *testing.T) {
-	const want = `{"seq":1,"prev":0,"time":"2026-01-05T11:00:00.123456789Z","topic":"a","publisher":null,` +
-		`"headers":[],"payload":"paid","payload_base64":null}` + "\n" +
+	const want = `{"seq":1,"prev":0,"time":"2026-01-05T11:00:00.123456789Z","topic":"a","publisher":"",` +
+		`"headers":[],"payload":"paid","payload_base64":""}` + "\n" +
 		`{"seq":2,"prev":1,"time":"2026-01-05T11:00:00.123456789Z","topic":"a","publisher":"root","headers":[` +
 		`{"key":null,"key_base64":"/g==","value":null,"value_base64":"/Q=="},` +
-		`{"key":"chorale-publisher","key_base64":null,"value":"root","value_base64":null}],` +
+		`{"key":"chorale-publisher","key_base64":"","value":"root","value_base64":""}],` +
 		`"payload":null,"payload_base64":"/w=="}` + "\n"
 	if got, _ := io.ReadAll(exportOf(t, formatJSON, exportedText, exportedBinary)); string(got) != want {
 		t.Errorf("got\n%swant\n%s", got, want)
+	}
+}
+
+func TestExportRepeatsLateText(t *testing.T) {
+	for binaries, want := range map[int]string{sampledLines - 1: `""}`, sampledLines: `"cGFpZA=="}`} {
+		messages := append(slices.Repeat([]client.Delivery{exportedBinary}, binaries), exportedText, exportedText)
+		got, _ := io.ReadAll(exportOf(t, formatJSON, messages...))
+		if n := strings.Count(string(got), `"payload":"paid","payload_base64":`+want); n != 2 {
+			t.Errorf("after %d binary payloads, %d lines end with %s", binaries, n, want)
+		}
 	}
 }
 

@@ -189,7 +189,11 @@ def decoded(line: Row) -> Row:
     row: Row = {}
     for name, value in line.items():
         if name.endswith("_base64"):
-            row[name.replace("_base64", "_binary")] = None if value is None else base64.b64decode(value)
+            data, text = base64.b64decode(value), line[name.removesuffix("_base64")]
+            assert text is None or data in (b"", text.encode())  # late text can be repeated
+            row[name.replace("_base64", "_binary")] = data if text is None else None
+        elif name == "publisher":
+            row[name] = value or None
         elif name == "headers":
             row[name] = [decoded(header) for header in value]
         else:
@@ -237,3 +241,28 @@ def test_json_with_defaults(engine: str, exports: Path, stored: list[Row]) -> No
 def test_json_with_late_fields(engine: str, exports: Path, stored: list[Row]) -> None:
     want = [row for row in stored if in_bank(row)]
     assert_same(read_json(engine, exports / "late.jsonl", whole=True), want)
+
+
+@pytest.mark.parametrize("early, late", [(b"paid", b"\xff"), (b"\xff", b"paid")], ids=["binary", "text"])
+def test_json_loses_no_late_value(
+    early: bytes, late: bytes, stored: list[Row], cluster: Cluster, command: Callable[..., str], tmp_path: Path
+) -> None:
+    """These two engines silently read a field as null if it is null in all the lines that they sample."""
+    topic, path, client = f"late/{late.hex()}", tmp_path / "late.jsonl", cluster.client()
+    client.publish_many(Message(topic, early, headers=[("k", early)]) for _ in range(PLAIN_MESSAGES))
+    client.publish_many([Message(topic, early, headers=[("k", late)])])
+    command("export", topic, "--file", path)
+    assert bytes_of(pl.read_ndjson(path).row(-1, named=True)["headers"][0], "value") == late
+
+    client.publish(topic, late)
+    command("export", topic, "--file", path)
+    with_header, with_payload = duckdb.read_json(str(path)).to_arrow_table()[-2:].to_pylist()
+    assert (bytes_of(with_header["headers"][0], "value"), bytes_of(with_payload, "payload")) == (late, late)
+
+    command("import", path)
+    copy = client.get(topic)
+    assert copy and copy.payload == late and "chorale-original-time" in copy.headers
+
+
+def bytes_of(line: Row, name: str) -> bytes:
+    return base64.b64decode(line[f"{name}_base64"]) if line[name] is None else str(line[name]).encode()

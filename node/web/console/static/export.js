@@ -44,11 +44,10 @@ function command({filter, from, until, where, where_errors}) {
     : shellWords("chorale", "export", ...filters, ...flags);
 }
 
-// withAllFields adds the fields that the HTTP API leaves out, so that all lines have the same ones.
+// withAllFields adds the fields that the HTTP API leaves out, with the values that chorale export gives them.
 function withAllFields({seq, prev, time, topic, headers = [], ...rest}) {
-  const message = {seq, prev, time, topic, publisher: null, headers, payload: null, payload_base64: null, ...rest};
-  message.headers =
-    headers.map((header) => ({key: null, key_base64: null, value: null, value_base64: null, ...header}));
+  const message = {seq, prev, time, topic, publisher: "", headers, payload: null, payload_base64: "", ...rest};
+  message.headers = headers.map((header) => ({key: null, key_base64: "", value: null, value_base64: "", ...header}));
   return message;
 }
 
