@@ -2,6 +2,7 @@ package messagefile
 
 import (
 	"bytes"
+	"compress/gzip"
 	"errors"
 	"fmt"
 	"io"
@@ -111,6 +112,7 @@ func TestRefusals(t *testing.T) {
 		{"Report,\nid,n\n1,2\n", "a", "remove any title"},
 		{"id;a,b\n1;2,3\n", "a", "refused: line 1: the separator could be"},
 		{"id,n\n1,2\n", "", "--topic"},
+		{"id;n\n1;2\n", "a/{name}", `there is only "id" "n"`},
 		{",id\n0,1\n", "a/{id}", "index=False"},
 		{"id,n,n\n1,2,3\n", "a", "two columns"},
 		{"id,n\n\n1,2,3\n", "a", "malformed line 3: column 3"},
@@ -152,6 +154,25 @@ func TestRefusals(t *testing.T) {
 	const ambiguous = "id;a,b\n1;2,3\n"
 	if got := read(t, strings.NewReader(ambiguous), len(ambiguous), "a", ';'); got != `a={"id":"1","a,b":"2,3"}` {
 		t.Errorf("with a separator: got %s", got)
+	}
+}
+
+// TestTruncatedFiles cuts compressed files after the part that tells their format.
+func TestTruncatedFiles(t *testing.T) {
+	row := strings.Repeat("x", headBytes/4)
+	for start, next := range map[string]string{
+		"": `{"n":"` + row + "\"}\n", "[": `{"n":"` + row + `"},`, "n,m\n": row + ",\n",
+	} {
+		var file bytes.Buffer
+		w := gzip.NewWriter(&file)
+		fmt.Fprint(w, start, strings.Repeat(next, 6))
+		must.OK(t, w.Flush()) // without Close, the end is missing
+
+		got := readText(t, file.String(), "a")
+		last := got[strings.LastIndex(got, "|")+1:]
+		if !strings.HasPrefix(last, "refused: ") || !strings.HasSuffix(last, "unexpected EOF") {
+			t.Errorf("%q: the last entry is %.80s", start, last)
+		}
 	}
 }
 
