@@ -40,7 +40,7 @@ func (k *kafkaFlags) addTo(cmd *cobra.Command) {
 	f.StringVar(&o.Checkpoints, "checkpoints", "imports/kafka", "save Kafka's offsets below `topic`")
 	f.BoolVar(&o.Follow, "follow", false, "keep importing new Kafka records")
 	f.BoolVar(&o.AllowGaps, "allow-gaps", false, "continue if Kafka has deleted records before their import")
-	f.BoolVar(&o.AllowExpiry, "allow-expiry", false, "run although retention can delete the last checkpoint")
+	f.BoolVar(&o.AllowExpiry, "allow-expiry", false, "store all records again if the last checkpoint expires")
 	f.StringVar(&k.metricsAddr, "metrics-addr", "", "with --kafka, serve /metrics at this `host:port`")
 
 	f.StringVar(&c.TLS.CA, "kafka-tls-ca", "", "use TLS, with the brokers' CA in `file`, or \"system\"")
@@ -68,6 +68,10 @@ func (p *importCmd) kafkaOptions(topics []string) (kafka.Options, error) {
 	o := p.kafka.options
 	o.Topics, o.Template, o.SkipBad, o.Timeout = topics, kafka.Template(p.template), p.skipBad, p.timeout
 
+	if o.Template == "" && topics[0] == "-" {
+		return o, cli.Usagef("the import now reads from the brokers instead of from kcat, and continues your checkpoints. " +
+			"Replace the pipe with: chorale import KAFKA_TOPIC --kafka BROKERS --topic TEMPLATE")
+	}
 	if o.Template == "" || len(p.kafka.connection.Brokers) == 0 {
 		return o, cli.Usagef("--kafka names the brokers, and needs a template in --topic, " +
 			"as in: chorale import orders --kafka kafka:9092 --topic 'shop/orders/{key}'")
@@ -146,6 +150,10 @@ func (p *importCmd) runKafka(cmd *cobra.Command, c *client.Client, topics []stri
 		err = nil
 	}
 	s := im.Status()
+	if err == nil && s.Stored+s.Skipped == 0 && !o.Follow {
+		o.Notify("Kafka has no new records. The import continues after its checkpoints, " +
+			"so to store records again, such as after a deletion, choose new --checkpoints")
+	}
 	run.stored, run.bytes, run.timesKept = s.Stored, s.Bytes, s.TimesKept
 	run.skipped, run.respelled = s.Skipped, s.Respelled
 	return cmp.Or(err, run.report(cmd, time.Since(begun)))

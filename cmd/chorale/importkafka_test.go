@@ -20,7 +20,8 @@ import (
 
 func TestImportKafkaUsage(t *testing.T) {
 	r := newImportRig(t)
-	r.imports(nil, "^exit 2.*--kafka names the brokers", "--kafka=shop/{key}")
+	r.imports(nil, "^exit 2.*instead of from kcat.*KAFKA_TOPIC --kafka BROKERS", "--kafka=shop/{key}")
+	r.imports(nil, "^exit 2.*--kafka names the brokers", "--kafka=", "--topic=a")
 	r.imports(nil, "^exit 2.*--follow only applies", "--follow")
 	r.imports(nil, "^exit 2.*one at a time", "second.csv")
 
@@ -73,11 +74,11 @@ func TestImportKafkaWithTLSAndSASL(t *testing.T) {
 	}
 	for _, mechanism := range []string{"PLAIN", "scram-sha-256", "scram-sha-512"} {
 		must.OK(t, producer.ProduceSync(t.Context(), &kgo.Record{Topic: "-", Value: []byte(mechanism)}).FirstErr())
-		imports("^exit 0: 1 message stored", "--kafka-sasl", mechanism)
+		imports(`^exit 0.*\b1 message stored`, "--kafka-sasl", mechanism)
 	}
 	r.wantPayloads("k", "PLAIN scram-sha-256 scram-sha-512")
 
-	imports("^exit 0", "--kafka-password=wrong", "--kafka-password-file", file("password", []byte("secret\r\n")))
+	imports("^exit 0.*no new records", "--kafka-password=wrong", "--kafka-password-file", file("password", []byte("secret\r\n")))
 	imports("^exit 1.*flags for TLS and SASL", "--kafka-password=wrong")
 	imports("^exit 1.*unknown authority", "--kafka-tls-ca", file("other", must.Get(certs.NewCA(time.Hour)).Cert))
 }

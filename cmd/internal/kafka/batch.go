@@ -66,7 +66,7 @@ func (im *Import) add(ctx context.Context, p *partition, r *record) error {
 	b.bytes += size
 	b.counts.Stored++
 	b.counts.Bytes += uint64(len(m.Payload))
-	if r.time != noTime {
+	if r.hasTime() {
 		b.counts.TimesKept++
 	}
 	return nil
@@ -146,6 +146,14 @@ func (im *Import) send(ctx context.Context) error {
 	return nil
 }
 
+// flush sends the pending batch, and waits until it is stored.
+func (im *Import) flush(ctx context.Context) error {
+	if err := im.send(ctx); err != nil {
+		return err
+	}
+	return im.await(ctx)
+}
+
 // await waits until the batch in flight is stored, if there is one.
 func (im *Import) await(ctx context.Context) error {
 	b := im.inFlight
@@ -178,6 +186,5 @@ func (im *Import) await(ctx context.Context) error {
 		s.Respelled += b.counts.Respelled
 		s.Lag = b.counts.Lag
 	})
-	im.setPolicies(ctx)
 	return nil
 }

@@ -1,17 +1,12 @@
 package kafka
 
 import (
-	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
-	"time"
 
 	"chorale/client"
-	"chorale/client/admin"
-	"chorale/internal/human"
-	"chorale/internal/topic"
 )
 
 // checkpoint says which records of one Kafka topic are stored. Each is complete, so retention can remove older ones.
@@ -96,53 +91,4 @@ func (im *Import) restore(ctx context.Context, s *source) error {
 		im.reader.addPartition(s, number, *p.Next)
 	}
 	return nil
-}
-
-// policyFor returns the policy that keeps only the last message of a topic of checkpoints, or nil if the topic has its
-// own policy, or a limit on its number of messages. It fails if that message could expire, unless that is allowed.
-func (im *Import) policyFor(ctx context.Context, name string) (*admin.RetentionPolicy, error) {
-	current, err := admin.New(im.target).Retention(ctx)
-	if err != nil {
-		return nil, err
-	}
-
-	policy, needed := &admin.RetentionPolicy{Filter: name, KeepLast: 1}, true
-	for _, p := range current.Policies {
-		if !topic.Covers(p.Filter, name) {
-			continue
-		}
-		if (p.MaxAge.AsDuration() > 0 || p.MaxBytes > 0) && !im.AllowExpiry {
-			return nil, fmt.Errorf("the retention policy for %s would delete the last checkpoint, and the next run would "+
-				"store all records again. Choose other --checkpoints, or limit narrower subtrees instead. If the import "+
-				"never pauses for as long as that policy keeps messages, add --allow-expiry", p.Filter)
-		}
-		needed = needed && p.Filter != name && p.KeepLast == 0
-
-		// The cluster refuses the policy unless it repeats the lowest limits of the wider ones.
-		policy.MaxAge = lowerLimit(policy.MaxAge, p.MaxAge.AsDuration())
-		policy.MaxBytes = lowerLimit(policy.MaxBytes, p.MaxBytes)
-	}
-
-	if !needed {
-		return nil, nil
-	}
-	return policy, nil
-}
-
-// lowerLimit returns the stricter of two limits, of which 0 means none.
-func lowerLimit[T time.Duration | uint64](a, b T) T { return cmp.Or(min(a, b), max(a, b)) }
-
-// setPolicies sets the policies of policyFor. They also protect the last checkpoint, because the cluster refuses a
-// wider policy that would defeat them. That takes the admin right, without which the import still works.
-func (im *Import) setPolicies(ctx context.Context) {
-	limited, cancel := context.WithTimeout(ctx, im.Timeout)
-	defer cancel()
-
-	for _, policy := range im.policies {
-		if _, err := admin.New(im.target).SetRetention(limited, *policy); err != nil && ctx.Err() == nil {
-			im.Notify(fmt.Sprintf("warning: old checkpoints aren't removed, and a later policy could delete the last one: "+
-				"%v\nAsk an administrator to run: chorale retention set --keep-last 1 %s", err, human.Argument(policy.Filter)))
-		}
-	}
-	im.policies = nil
 }

@@ -41,7 +41,7 @@ type Options struct {
 	Follow      bool // continue after the end offsets, and wait for both sides without a limit
 	SkipBad     bool // leave out records that no message can hold
 	AllowGaps   bool // continue if Kafka has deleted records before they were imported
-	AllowExpiry bool // run although retention can delete the last checkpoint
+	AllowExpiry bool // accept that all records are stored again if the last checkpoint expires
 
 	Timeout   time.Duration           // how long to wait without progress
 	Publisher client.PublisherOptions // says how to wait for the cluster
@@ -69,7 +69,7 @@ type Import struct {
 	publisher    *client.Publisher
 	names        respell.Names
 	payloadLimit int
-	policies     []*admin.RetentionPolicy // to set after the first batch
+	policies     []*admin.RetentionPolicy // for the checkpoints; to set before the first record is stored
 
 	pending, inFlight batch
 	renewed           time.Time // when all checkpoints were last sent
@@ -88,7 +88,7 @@ func New(kafka *kgo.Client, target *client.Client, o Options) *Import {
 	im := &Import{Options: o, target: target, names: respell.Names{Target: target, Options: o.Publisher}}
 	im.reader = reader{
 		kafka: kafka, admin: kadm.NewClient(kafka),
-		bufferBytes: defaultBufferBytes, allowGaps: o.AllowGaps, notify: o.Notify,
+		bufferBytes: defaultBufferBytes, timeout: o.Timeout, allowGaps: o.AllowGaps, notify: o.Notify,
 	}
 	for _, name := range slices.Compact(slices.Sorted(slices.Values(o.Topics))) {
 		im.reader.sources = append(im.reader.sources,
@@ -149,10 +149,11 @@ func (im *Import) open(ctx context.Context) error {
 	for _, s := range im.reader.sources {
 		var policy *admin.RetentionPolicy
 		if err = im.restore(ctx, s); err == nil {
-			policy, err = im.policyFor(ctx, s.checkpointTopic)
+			policy, err = im.policyFor(ctx, s)
 		}
 		if errors.Is(err, client.ErrDenied) {
-			err = fmt.Errorf("%w\nIf this is the first run, choose --checkpoints that your token may use", err)
+			err = fmt.Errorf("%w\nThe token must be able to publish and to subscribe there. "+
+				"Before the first run, you can also choose other --checkpoints", err)
 		}
 		if err != nil {
 			return fmt.Errorf("can't use the topic %s for checkpoints: %w", s.checkpointTopic, cmp.Or(context.Cause(ctx), err))
@@ -212,13 +213,13 @@ func (im *Import) attempt(ctx context.Context, moment *time.Time) error {
 		}
 	}
 	im.changeStatus(func(s *Status) { s.Lag = im.reader.lag() })
+	if err := im.setPolicies(ctx); err != nil {
+		return err
+	}
 
 	err := im.reader.merge(ctx, func(p *partition, r *record) error { return im.add(ctx, p, r) })
 	if err != nil && !errors.As(err, new(unavailable)) && !errors.As(err, new(badRecord)) {
 		return err
 	}
-	if err := im.send(ctx); err != nil {
-		return err
-	}
-	return cmp.Or(im.await(ctx), err)
+	return cmp.Or(im.flush(ctx), err)
 }

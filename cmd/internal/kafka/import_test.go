@@ -2,8 +2,10 @@ package kafka
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"math/rand/v2"
+	"net"
 	"regexp"
 	"slices"
 	"strconv"
@@ -30,6 +32,7 @@ type rig struct {
 	brokers *kfake.Cluster
 	kafka   *kgo.Client
 	cluster *choraletest.Cluster
+	target  *client.Client // of the import
 	options Options
 }
 
@@ -38,7 +41,7 @@ func newRig(t *testing.T, partitions int32) *rig {
 	r := &rig{T: t, cluster: choraletest.Start(t)}
 	r.brokers = kfake.MustCluster(kfake.NumBrokers(2), kfake.SeedTopics(partitions, "t"))
 	t.Cleanup(r.brokers.Close)
-	r.kafka = r.producer()
+	r.kafka, r.target = r.producer(), r.cluster.Client()
 	r.options = Options{
 		Topics: []string{"t"}, Template: "k/{key}", Checkpoints: "imports", Timeout: time.Minute,
 		Notify: func(string) {}, OnStatus: func(Status) {},
@@ -79,7 +82,7 @@ func (r *rig) begin(id string, records ...*kgo.Record) (end func(kgo.Transaction
 func (r *rig) newImport(o Options) *Import {
 	c := must.Get(Connection{Brokers: r.brokers.ListenAddrs()}.Client())
 	r.Cleanup(c.Close)
-	return New(c, r.cluster.Client(), o)
+	return New(c, r.target, o)
 }
 
 // imports runs an import. The pattern must match its notices, its number of messages, and its error.
@@ -87,7 +90,11 @@ func (r *rig) imports(pattern string) {
 	r.Helper()
 	var got string
 	o := r.options
-	o.Notify = func(text string) { got += text + "\n" }
+	o.Notify = func(text string) {
+		if !strings.HasPrefix(text, "waiting for") && text != "the import continues" { // a busy machine can cause these
+			got += text + "\n"
+		}
+	}
 	im := r.newImport(o)
 	err := im.Run(r.Context())
 
@@ -199,13 +206,7 @@ func TestMergeInBoundedMemory(t *testing.T) {
 	}
 	r.produce(records...)
 
-	reader := &r.newImport(r.options).reader
-	reader.bufferBytes = bufferBytes
-	must.OK(t, reader.refresh(t.Context()))
-	for _, p := range reader.partitions {
-		p.target = p.end
-	}
-
+	reader := r.readerOf(bufferBytes)
 	taken := 0
 	take := func(_ *partition, got *record) error {
 		times = slices.DeleteFunc(times, func(rest []int64) bool { return len(rest) == 0 })
@@ -231,6 +232,104 @@ func TestMergeInBoundedMemory(t *testing.T) {
 		return reader.refresh(t.Context()) == nil && reader.merge(t.Context(), take) == nil
 	})
 	must.Equal(t, taken, len(records))
+}
+
+func TestTimesInTheFuture(t *testing.T) {
+	const future, micros = 9e12, 1.7e15 // the year 2255, and a time in microseconds
+	r := newRig(t, 2)
+	for _, batch := range [][]int64{{1, future + 1}, {future}, {3}, {5, future + 2}} {
+		r.produce(at(0, batch...)...)
+	}
+	r.produce(at(1, 2, 4, 6)...)
+
+	im := r.newImport(r.options)
+	im.reader.bufferBytes = 2 * 1000 // each fetch gets one batch
+	must.OK(t, im.Run(t.Context()))
+	r.wantPayloads("1 2 9000000000001 9000000000000 3 4 5 6 9000000000002")
+
+	r.options.Template, r.options.Checkpoints = "all", "again"
+	must.OK(t, r.brokers.DeleteRecords("t", 0, -1))
+	must.OK(t, r.brokers.DeleteRecords("t", 1, -1))
+	r.produce(slices.Concat(at(0, future+2, future+3), at(1, future+1, future+4))...)
+	r.imports("4 stored: <nil>")
+	for i, d := range r.messages("all") {
+		must.Equal(t, string(d.Payload), fmt.Sprint(int64(future)+int64(i)+1))
+	}
+
+	for _, ms := range []int64{noTime, 0, future, lastTime, lastTime + 1, micros} {
+		got := copyRecords([]*kgo.Record{{Timestamp: time.Unix(0, ms*1e6)}}, 0)[0] // as franz-go computes it
+		must.Equal(t, got.time, ms)
+		must.Equal(t, got.hasTime(), ms >= 0 && ms <= lastTime)
+	}
+}
+
+// readerOf returns a reader whose targets are the current end offsets.
+func (r *rig) readerOf(bufferBytes int) *reader {
+	reader := &r.newImport(r.options).reader
+	reader.bufferBytes = bufferBytes
+	must.OK(r, reader.refresh(r.Context()))
+	for _, p := range reader.partitions {
+		p.target = p.end
+	}
+	return reader
+}
+
+func TestLaterRecordsWait(t *testing.T) {
+	r := newRig(t, 3)
+	r.produce(slices.Concat(at(0, 1), at(2, 9))...)
+	reader := r.readerOf(defaultBufferBytes)
+	r.produce(slices.Concat(at(1, 2), at(0, 3))...) // a fetch for partition 0 gets the 3, but none gets the 2
+
+	var got []int64
+	must.OK(t, reader.merge(t.Context(), func(_ *partition, r *record) error {
+		got = append(got, r.time)
+		return nil
+	}))
+	must.Equal(t, got, []int64{1, 9})
+	must.Equal(t, reader.progress(), 2)
+}
+
+func TestPartitionsShareRoundTrips(t *testing.T) {
+	const partitions, batches = 10, 5
+	r := newRig(t, partitions)
+	for batch := range int64(batches) {
+		var records []*kgo.Record
+		for p := range int32(partitions) {
+			records = append(records, at(p, batch*100+int64(p), batch*100+50+int64(p))...)
+		}
+		r.produce(records...)
+	}
+	reader := r.readerOf(partitions * 600) // each fetch gets one batch
+
+	rounds := map[int64]bool{} // each is known by how far the fetches are afterwards
+	must.OK(t, reader.merge(t.Context(), func(*partition, *record) error {
+		var fetched int64
+		for _, p := range reader.partitions {
+			fetched += p.next
+		}
+		rounds[fetched] = true
+		return nil
+	}))
+	if len(rounds) > partitions*batches/2 { // usually one for each batch, but the producer may divide some
+		t.Errorf("%d rounds of fetches", len(rounds))
+	}
+}
+
+func TestDecompressesOnlyWhatFits(t *testing.T) {
+	r := newRig(t, 1)
+	padded := func(ms int64) *kgo.Record {
+		return &kgo.Record{Timestamp: time.UnixMilli(ms), Value: make([]byte, 2000)}
+	}
+	r.begin("a", padded(1))(kgo.TryAbort)
+	r.produce(padded(2))
+	r.produce(padded(3))
+
+	p := r.readerOf(defaultBufferBytes).partitions[0]
+	var got []int
+	for p.next < p.stable {
+		got = append(got, len(must.Get(p.decode(must.Get(p.fetch(t.Context(), r.kafka, 1<<20)), 1000))))
+	}
+	must.Equal(t, got, []int{0, 1, 1}) // the aborted record has used up the first limit
 }
 
 func TestTransactions(t *testing.T) {
@@ -321,15 +420,46 @@ func TestCheckpointCantExpire(t *testing.T) {
 	if _, err := a.SetRetention(t.Context(), admin.RetentionPolicy{Filter: "**", MaxAge: time.Hour}); err == nil {
 		t.Fatal("the cluster has accepted a policy that deletes the checkpoint")
 	}
+}
 
-	must.Get(a.SetRetention(t.Context(), admin.RetentionPolicy{Filter: "own/**", MaxAge: time.Hour}))
-	r.options.Checkpoints = "own"
+func TestExpiryIsNoticed(t *testing.T) {
+	for _, wider := range []admin.RetentionPolicy{
+		{Filter: "**", MaxAge: time.Hour}, {Filter: "imports/**", MaxBytes: 1 << 30, KeepLast: 5},
+	} {
+		t.Run(wider.Filter, func(t *testing.T) {
+			r := newRig(t, 1)
+			a := admin.New(r.cluster.Client())
+			must.Get(a.SetRetention(t.Context(), wider))
+			r.produce(at(0, 1)...)
+			r.imports("^1 stored: <nil>")
+			r.imports("^0 stored: <nil>")
+			must.Equal(t, admin.PolicyOf(must.Get(a.Retention(t.Context())), "imports/t"),
+				admin.RetentionPolicy{Filter: "imports/t", MaxAge: wider.MaxAge, MaxBytes: wider.MaxBytes, KeepLast: 1})
+
+			must.Get(a.Delete(t.Context(), "imports/t"))
+			r.imports("^0 stored: .*has expired or was deleted.*--allow-expiry")
+			r.options.AllowExpiry = true
+			r.imports("^1 stored: <nil>")
+		})
+	}
+}
+
+func TestTokenWithoutAdminRight(t *testing.T) {
+	r := newRig(t, 1)
+	a := admin.New(r.cluster.Client())
+	rights := admin.Rights{Publish: []string{"**"}, Subscribe: []string{"imports/**"}}
+	secret := must.Get(a.CreateToken(t.Context(), "migration", admin.TokenOptions{Rights: rights}))
+	r.target = r.cluster.Dial(client.Options{Token: secret})
+	r.imports("^warning: .*--keep-last 1 imports/t\n0 stored: <nil>")
+
+	must.Get(a.SetRetention(t.Context(), admin.RetentionPolicy{Filter: "**", MaxAge: time.Hour}))
 	r.produce(at(0, 1)...)
-	r.imports(`^0 stored: .*the retention policy for own/\*\* would delete the last checkpoint`)
+	r.imports("^0 stored: .*needs the admin right for imports/t.*--allow-expiry")
 	r.options.AllowExpiry = true
 	r.imports("^1 stored: <nil>")
-	must.Equal(t, admin.PolicyOf(must.Get(a.Retention(t.Context())), "own/t"),
-		admin.RetentionPolicy{Filter: "own/t", MaxAge: time.Hour, KeepLast: 1})
+
+	r.options.Checkpoints = "other"
+	r.imports("^0 stored: .*must be able to publish and to subscribe")
 }
 
 func TestBadRecords(t *testing.T) {
@@ -371,7 +501,7 @@ func TestFollow(t *testing.T) {
 	down.Store(true)
 	r.produce(at(0, 2, 3)...)
 	must.Eventually(t, "the import tells why it waits", told.Load)
-	must.Equal(t, im.Status().Lag, 2)
+	must.Eventually(t, "the import shows its lag", func() bool { return im.Status().Lag == 2 })
 
 	r.cluster.Kill(0)
 	down.Store(false)
@@ -386,6 +516,18 @@ func TestFollow(t *testing.T) {
 		t.Errorf("got %v", err)
 	}
 	r.wantPayloads("1 2 3")
+}
+
+func TestSilentBrokerIsNoMistake(t *testing.T) {
+	silent := must.Get(net.Listen("tcp", "127.0.0.1:0"))
+	defer silent.Close()
+	c := must.Get(Connection{Brokers: []string{silent.Addr().String()}}.Client())
+	defer c.Close()
+
+	im := New(c, nil, Options{Topics: []string{"t"}, Timeout: 50 * time.Millisecond})
+	if err := im.reader.refresh(t.Context()); !errors.As(err, new(unavailable)) {
+		t.Errorf("got %v", err)
+	}
 }
 
 func TestInterruptedRunFails(t *testing.T) {

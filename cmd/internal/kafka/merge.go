@@ -5,8 +5,7 @@ import (
 	"container/heap"
 	"context"
 	"fmt"
-
-	"golang.org/x/sync/errgroup"
+	"time"
 )
 
 // defaultBufferBytes is the memory for the fetched records of all partitions together.
@@ -18,14 +17,11 @@ const defaultBufferBytes = 64 << 20
 // It stops at a partition that an open transaction blocks, because the hidden record may be the oldest. After an error,
 // the next call continues with the record that wasn't taken.
 func (r *reader) merge(ctx context.Context, take func(*partition, *record) error) error {
-	share := r.bufferBytes / len(r.partitions)
-	fetches, all := errgroup.WithContext(ctx)
-	fetches.SetLimit(8)
-	for _, p := range r.partitions {
-		fetches.Go(func() error { return p.fill(all, r.kafka, share) })
+	f := fetcher{
+		kafka: r.kafka, partitions: r.partitions, share: r.bufferBytes / len(r.partitions), now: time.Now().UnixMilli(),
 	}
-	if err := fetches.Wait(); err != nil {
-		return unavailable{err}
+	if err := f.fill(ctx); err != nil {
+		return err
 	}
 
 	var heads byTime
@@ -48,12 +44,11 @@ func (r *reader) merge(ctx context.Context, take func(*partition, *record) error
 		if err := take(p, &p.records[0]); err != nil {
 			return err
 		}
-		p.records = p.records[1:]
+		p.take()
 
-		if len(p.records) == 0 {
-			p.records = nil // frees them
-			if err := p.fill(ctx, r.kafka, share); err != nil {
-				return unavailable{err}
+		if f.needs(p) { // the others don't, so their places in the heap stay the same
+			if err := f.fill(ctx); err != nil {
+				return err
 			}
 		}
 
@@ -108,8 +103,8 @@ func (h *byTime) Pop() any {
 
 func (h byTime) Less(i, j int) bool {
 	a, b := h[i], h[j]
-	if a.records[0].time != b.records[0].time {
-		return a.records[0].time < b.records[0].time
+	if a.records[0].mergeTime != b.records[0].mergeTime {
+		return a.records[0].mergeTime < b.records[0].mergeTime
 	}
 	return cmp.Or(cmp.Compare(a.source.name, b.source.name), cmp.Compare(a.number, b.number)) < 0
 }

@@ -80,7 +80,7 @@ func (t Template) message(p *partition, r *record) (client.Message, error) {
 		add(headerNulls, []byte(strings.Join(nulls, ",")))
 	}
 
-	if r.time != noTime {
+	if r.hasTime() {
 		e.Time = messagefile.FormatTime(time.UnixMilli(r.time))
 	}
 	e.Headers = e.HeadersWithTime()

@@ -4,24 +4,12 @@ import (
 	"context"
 	"errors"
 	"fmt"
-
-	"chorale/client"
+	"slices"
 
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
-
-// record is a Kafka record. A key, a value or a header's value is nil if it is null, which differs from being empty.
-type record struct {
-	offset     int64
-	time       int64 // ms since 1970 UTC, or noTime
-	key, value []byte
-	headers    []client.Header
-}
-
-// noTime is Kafka's timestamp for a record that has none.
-const noTime = -1
 
 // partition reads the committed records of one Kafka partition.
 //
@@ -32,6 +20,7 @@ type partition struct {
 	number int32
 
 	records []record // fetched, but not taken yet
+	bytes   int      // the memory that they take
 	next    int64    // where the next fetch begins
 
 	// These come from Kafka.
@@ -58,31 +47,39 @@ func (p *partition) behind() bool { return p.position() < p.target }
 // blocked reports whether an open transaction hides the next record that the target needs.
 func (p *partition) blocked() bool { return len(p.records) == 0 && p.next >= p.stable && p.behind() }
 
-// fill fetches until the partition has a record, or has reached its stable offset. The records then take at most
-// share bytes, unless there is only one.
-func (p *partition) fill(ctx context.Context, kafka *kgo.Client, share int) error {
-	const maxFetchBytes, usualCompression = 1 << 20, 8
-
-	for len(p.records) == 0 && p.next < p.stable {
-		fetched, next, err := p.fetch(ctx, kafka, min(maxFetchBytes, share/usualCompression))
-		if err != nil {
-			return fmt.Errorf("%v: %w", p, err)
-		}
-
-		p.records, p.next = copyRecords(fetched, share), next
-		if len(p.records) < len(fetched) {
-			p.next = fetched[len(p.records)].Offset
-		}
+// take removes the first record.
+func (p *partition) take() {
+	p.bytes -= p.records[0].bytes
+	p.records = p.records[1:]
+	if len(p.records) == 0 {
+		p.records = nil // frees them
 	}
-	return nil
 }
 
-var decompressor = kgo.DefaultDecompressor()
+// append adds fetched records. A timestamp after now is wrong, and would hold back the rest of the partition while
+// newer values of its keys pass in other partitions. So such a record is merged no later than its successor would be.
+// If all timestamps are in the future, but ascend, nothing changes.
+func (p *partition) append(records []record, now int64) {
+	for i := range records {
+		p.bytes += records[i].bytes
+	}
+	if len(p.records) > 0 {
+		records = slices.Concat(p.records, records)
+	}
+	p.records = records
 
-// fetch returns some records from p.next on, and the offset after them. There are no records if these offsets belong
-// to aborted transactions, to their markers, or to records that compaction has removed. Kafka sends at least one whole
-// batch, even if it exceeds maxBytes.
-func (p *partition) fetch(ctx context.Context, kafka *kgo.Client, maxBytes int) ([]*kgo.Record, int64, error) {
+	for i := len(records) - 2; i >= 0; i-- {
+		if r := &records[i]; r.mergeTime > now {
+			r.mergeTime = min(r.mergeTime, records[i+1].mergeTime)
+		}
+	}
+}
+
+// fetch asks the leader for the batches from p.next on. Kafka sends at least one whole batch, even if it exceeds
+// maxBytes.
+func (p *partition) fetch(
+	ctx context.Context, kafka *kgo.Client, maxBytes int,
+) (*kmsg.FetchResponseTopicPartition, error) {
 	const readCommitted = 1
 
 	part := kmsg.NewFetchRequestTopicPartition()
@@ -100,60 +97,52 @@ func (p *partition) fetch(ctx context.Context, kafka *kgo.Client, maxBytes int) 
 		err = kerr.ErrorForCode(response.ErrorCode)
 	}
 	if err != nil {
-		return nil, 0, err
+		return nil, err
 	}
-
-	for _, t := range response.Topics {
-		for i := range t.Partitions {
-			options := kgo.ProcessFetchPartitionOpts{Offset: p.next, IsolationLevel: kgo.ReadCommitted()}
-			got, next := kgo.ProcessFetchPartition(options, &t.Partitions[i], decompressor, nil)
-			if got.Err != nil || next > p.next {
-				return got.Records, next, got.Err
-			}
-		}
+	if len(response.Topics) == 0 || len(response.Topics[0].Partitions) == 0 {
+		return nil, errNoRecords
 	}
-	return nil, 0, errors.New("the broker has sent no records, as it does under a quota")
+	return &response.Topics[0].Partitions[0], nil
 }
 
-// The memory of a record and of a header, without their data.
-const recordOverhead, headerOverhead = 88, 40
+var errNoRecords = errors.New("the broker has sent no records, as it does under a quota")
 
-// copyRecords copies the first record, and as many more as fit into limit bytes. The originals point into a whole
-// response, which even one waiting record would keep in memory.
-func copyRecords(fetched []*kgo.Record, limit int) []record {
-	var count, dataBytes, allBytes int
-	for _, r := range fetched {
-		data, overhead := len(r.Key)+len(r.Value), recordOverhead
-		for _, h := range r.Headers {
-			data += len(h.Value)
-			overhead += headerOverhead + len(h.Key)
-		}
-		if count > 0 && allBytes+data+overhead > limit {
-			break
-		}
-		count, dataBytes, allBytes = count+1, dataBytes+data, allBytes+data+overhead
+// decode returns the first records of a fetch that fit into limit bytes, and advances p.next past them. There are none
+// if the offsets belong to aborted transactions, to their markers, or to records that compaction has removed.
+func (p *partition) decode(batches *kmsg.FetchResponseTopicPartition, limit int) ([]record, error) {
+	options := kgo.ProcessFetchPartitionOpts{Offset: p.next, IsolationLevel: kgo.ReadCommitted()}
+	got, next := kgo.ProcessFetchPartition(options, batches, &limitedDecompressor{left: limit}, nil)
+	if got.Err != nil && !errors.Is(got.Err, errEnough) {
+		return nil, got.Err
+	}
+	if next == p.next {
+		return nil, errNoRecords
 	}
 
-	arena := make([]byte, 0, dataBytes)
-	clone := func(data []byte) []byte {
-		if data == nil {
-			return nil
-		}
-		arena = append(arena, data...)
-		return arena[len(arena)-len(data) : len(arena) : len(arena)]
+	// A record that was written after the listing must wait: older ones of its key may not be listed either.
+	listed := slices.DeleteFunc(got.Records, func(r *kgo.Record) bool { return r.Offset >= p.stable })
+	records := copyRecords(listed, limit)
+	p.next = min(next, p.stable)
+	if len(records) < len(listed) {
+		p.next = listed[len(records)].Offset
 	}
+	return records, nil
+}
 
-	records := make([]record, count)
-	for i, r := range fetched[:count] {
-		records[i] = record{offset: r.Offset, time: r.Timestamp.UnixMilli(), key: clone(r.Key), value: clone(r.Value)}
-		if r.Attrs.TimestampType() < 0 { // a format from before Kafka 0.10
-			records[i].time = noTime
-		}
+// limitedDecompressor refuses further batches once it has produced enough, which ends the decoding of a fetch. Without
+// it, one megabyte of similar records could become hundreds.
+type limitedDecompressor struct{ left int }
 
-		records[i].headers = make([]client.Header, len(r.Headers))
-		for j, h := range r.Headers {
-			records[i].headers[j] = client.Header{Key: h.Key, Value: clone(h.Value)}
-		}
+var (
+	errEnough    = errors.New("enough is decompressed")
+	decompressor = kgo.DefaultDecompressor()
+)
+
+func (d *limitedDecompressor) Decompress(batch []byte, codec kgo.CompressionCodecType) ([]byte, error) {
+	if d.left < 0 {
+		return nil, errEnough
 	}
-	return records
+	data, err := decompressor.Decompress(batch, codec)
+	d.left -= len(data)
+	return data, err
 }

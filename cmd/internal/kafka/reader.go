@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"net"
+	"time"
 
 	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kerr"
@@ -18,6 +19,7 @@ type reader struct {
 	sources     []*source
 	partitions  []*partition // of all sources
 	bufferBytes int
+	timeout     time.Duration // for a listing
 	allowGaps   bool
 	notify      func(string)
 
@@ -108,7 +110,13 @@ func (l listing) check(topic string, number int32) error {
 
 // refresh learns the partitions, with their leaders and offsets.
 func (r *reader) refresh(ctx context.Context) error {
+	ctx, cancel := context.WithTimeout(ctx, r.timeout)
+	defer cancel()
+
 	l, err := r.list(ctx)
+	if late, ok := errors.AsType[net.Error](err); ok && late.Timeout() {
+		return unavailable{fmt.Errorf("the brokers don't answer: %w", err)}
+	}
 	if err != nil && !r.connected && isMistake(err) {
 		return fmt.Errorf("can't read from Kafka: %w\nCheck the topics, the brokers, and the flags for TLS and SASL", err)
 	}
