@@ -15,7 +15,7 @@ import (
 // It percent-encodes what a level can't have, and the percent sign, so different keys get different levels. For
 // example, "eu/7" becomes "eu%2F7". A nil key becomes "%null", and an empty one "%empty".
 //
-// It neither shortens nor normalizes a key. The cluster refuses a name that is too long, or new and not in NFC.
+// If the level wouldn't be in NFC, as a new name must, it encodes all but ASCII. It never shortens a key.
 func KeyLevel(key []byte) string {
 	switch {
 	case key == nil:
@@ -24,6 +24,14 @@ func KeyLevel(key []byte) string {
 		return "%empty"
 	}
 
+	level := encodeKey(key, false)
+	if !topic.ComposedString(level) { // composing it would give two keys one level
+		return encodeKey(key, true)
+	}
+	return level
+}
+
+func encodeKey(key []byte, onlyASCII bool) string {
 	text := string(key)
 	level := make([]byte, 0, len(text))
 	for at := 0; at < len(text); {
@@ -33,7 +41,7 @@ func KeyLevel(key []byte) string {
 		wildcard := at+size == len(text) && topic.ForeignWildcard(text)
 
 		for _, b := range key[at : at+size] {
-			if forbidden || reserved || wildcard {
+			if forbidden || reserved || wildcard || (onlyASCII && b > unicode.MaxASCII) {
 				level = fmt.Appendf(level, "%%%02X", b)
 			} else {
 				level = append(level, b)

@@ -53,7 +53,7 @@ func FuzzKeyLevel(f *testing.F) {
 		level := KeyLevel(key)
 		decoded, _ := url.PathUnescape(level)
 		err := topic.CheckPublishable(level)
-		if err != nil || strings.Contains(level, "/") || !bytes.Equal([]byte(decoded), key) {
+		if err != nil || strings.Contains(level, "/") || !topic.ComposedString(level) || !bytes.Equal([]byte(decoded), key) {
 			t.Fatalf("the key %q has the level %q: %v", key, level, err)
 		}
 	})

@@ -1,6 +1,7 @@
 """Turns keys into levels of topic names."""
 
 import re
+import unicodedata
 
 from ._errors import InvalidError
 
@@ -18,7 +19,7 @@ def key_level(key: str | bytes | bytearray | memoryview | None) -> str:
     It percent-encodes what a level can't have, and the percent sign, so different keys get different levels. For
     example, "eu/7" becomes "eu%2F7". None becomes "%null", and an empty key "%empty". A str stands for its UTF-8.
 
-    It neither shortens nor normalizes a key. The cluster refuses a name that is too long, or new and not in NFC.
+    If the level wouldn't be in NFC, as a new name must, it encodes all but ASCII. It never shortens a key.
     """
     if key is None:
         return "%null"
@@ -26,7 +27,8 @@ def key_level(key: str | bytes | bytearray | memoryview | None) -> str:
         data = key.encode(errors="surrogateescape") if isinstance(key, str) else bytes(memoryview(key))
     except (TypeError, UnicodeEncodeError) as error:
         raise InvalidError(f"the key {key!r:.40} is invalid: pass bytes, valid text or None") from error
-    return _ENCODED.sub(_percent_encoded, data.decode(errors="surrogateescape")) or "%empty"
+    level = _ENCODED.sub(_percent_encoded, data.decode(errors="surrogateescape")) or "%empty"
+    return level if unicodedata.is_normalized("NFC", level) else re.sub(r"[^\x00-\x7f]", _percent_encoded, level)
 
 
 def _percent_encoded(found: re.Match[str]) -> str:

@@ -18,7 +18,7 @@ const withLastEncoded = (text: string) => text.slice(0, -1) + percentEncoded(tex
  * It percent-encodes what a level can't have, and the percent sign, so different keys get different levels. For
  * example, "eu/7" becomes "eu%2F7". null becomes "%null", and an empty key "%empty". A string stands for its UTF-8.
  *
- * It neither shortens nor normalizes a key. The cluster refuses a name that is too long, or new and not in NFC.
+ * If the level wouldn't be in NFC, as a new name must, it encodes all but ASCII. It never shortens a key.
  */
 export function keyLevel(key: Data | null): string {
   if (key === null) return "%null";
@@ -37,7 +37,8 @@ export function keyLevel(key: Data | null): string {
       at += size;
     }
   }
-  return level.replace(misleading, withLastEncoded) || "%empty";
+  level = level.replace(misleading, withLastEncoded) || "%empty";
+  return level === level.normalize("NFC") ? level : level.replace(/\P{ASCII}+/gu, encodeURIComponent);
 }
 
 function bytesOf(key: unknown): Uint8Array {

@@ -161,7 +161,7 @@ func TestMessages(t *testing.T) {
 			`{"chorale-original-time" "1970-01-01T00:00:00.005Z"}] "\x00\xc3"`,
 		`k/t/0/%empty [{"source" "t/0/1"} {"key" ""} {"tombstone" "true"}] ""`,
 		`k/t/0/%null [{"source" "t/0/2"}] ""`,
-		"k/t/0/\u00eb " + `[{"source" "t/0/3"} {"key" "e\u0308"}] ""`,
+		`k/t/0/e%CC%88 [{"source" "t/0/3"} {"key" "e\u0308"}] ""`,
 	})
 }
 

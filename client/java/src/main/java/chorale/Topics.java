@@ -2,6 +2,8 @@ package chorale;
 
 import static java.nio.charset.StandardCharsets.UTF_8;
 
+import java.net.URLEncoder;
+import java.text.Normalizer;
 import java.util.HexFormat;
 import java.util.regex.Pattern;
 
@@ -15,6 +17,8 @@ public final class Topics {
     /** The beginning of a reserved name, and the wildcards of MQTT and NATS. */
     private static final Pattern MISLEADING = Pattern.compile("\\A_|(?<![^.])[#+>]\\z");
 
+    private static final Pattern BEYOND_ASCII = Pattern.compile("\\P{ASCII}+");
+
     private Topics() {}
 
     /**
@@ -23,7 +27,7 @@ public final class Topics {
      * <p>It percent-encodes what a level can't have, and the percent sign, so different keys get different levels. For
      * example, "eu/7" becomes "eu%2F7". Null becomes "%null", and an empty key "%empty".
      *
-     * <p>It neither shortens nor normalizes a key. The cluster refuses a name that is too long, or new and not in NFC.
+     * <p>If the level wouldn't be in NFC, as a new name must, it encodes all but ASCII. It never shortens a key.
      */
     public static String keyLevel(byte[] key) {
         if (key == null) {
@@ -46,7 +50,12 @@ public final class Topics {
                 at += size;
             }
         }
-        return MISLEADING.matcher(level).replaceAll(found -> percentEncoded((byte) found.group().charAt(0)));
+
+        String text = MISLEADING.matcher(level).replaceAll(found -> percentEncoded((byte) found.group().charAt(0)));
+        if (Normalizer.isNormalized(text, Normalizer.Form.NFC)) {
+            return text;
+        }
+        return BEYOND_ASCII.matcher(text).replaceAll(found -> URLEncoder.encode(found.group(), UTF_8));
     }
 
     /** Returns the level for the key's UTF-8. A lone surrogate is an {@link InvalidException}. */
