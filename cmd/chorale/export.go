@@ -41,8 +41,9 @@ exported part of the stream.
 
 --from and --until choose a part of the stream by sequence number (seq), time or age, and --where
 selects messages by their content. "chorale subscribe --help" explains all three. A date means
-00:00, so all of January is --from 2026-01-01 --until 2026-02-01. With --from latest, you get the
-last message of each topic. To copy a whole cluster with its seqs and times, use chorale backup.`
+00:00, and a range includes both its ends, so all of January is --from 2026-01-01 --until
+'2026-01-31 23:59:59.999999'. With --from latest, you get the last message of each topic. To copy a
+whole cluster with its seqs and times, use chorale backup.`
 
 const exportExample = `  chorale export 'orders/**' --file orders.parquet
   chorale export 'orders/**' --from -1d --where 'json.total > 100' --file large.jsonl.zst
@@ -206,9 +207,16 @@ func (e *exportCmd) toOutput(cmd *cobra.Command, write func(io.Writer) error) er
 		return write(cmd.OutOrStdout())
 	}
 
-	partial := fmt.Sprintf("%s.%d.partial", e.file, os.Getpid())
+	target := e.file
+	if info, err := os.Stat(target); err == nil && info.Mode().IsRegular() { // the kernel allows following its links
+		if target, err = filepath.EvalSymlinks(target); err != nil {
+			return err
+		}
+	}
+
+	partial := fmt.Sprintf("%s.%d.partial", target, os.Getpid())
 	_ = os.Remove(partial) // a leftover, or a link that must not be followed
-	f, err := createLike(partial, e.file)
+	f, err := createLike(partial, target)
 	if err != nil {
 		return fmt.Errorf("--file %s: %w. Choose a directory that you can write to", e.file, errors.Unwrap(err))
 	}
@@ -217,7 +225,7 @@ func (e *exportCmd) toOutput(cmd *cobra.Command, write func(io.Writer) error) er
 	if err := cmp.Or(write(f), f.Sync(), f.Close()); err != nil {
 		return err
 	}
-	return os.Rename(partial, e.file)
+	return os.Rename(partial, target)
 }
 
 // createLike creates a file with the permissions of another one, or with the default ones if that doesn't exist.

@@ -147,3 +147,11 @@ func TestExportKeepsPermissions(t *testing.T) {
 		check(os.Stat(e.file))
 	}
 }
+
+func TestExportKeepsLink(t *testing.T) {
+	target, e := filepath.Join(t.TempDir(), "a.jsonl"), exportCmd{file: filepath.Join(t.TempDir(), "link.jsonl")}
+	must.OK(t, os.WriteFile(target, []byte("old"), 0o600))
+	must.OK(t, os.Symlink(target, e.file))
+	must.OK(t, e.toOutput(&cobra.Command{}, func(io.Writer) error { return nil }))
+	must.Equal(t, string(must.Get(os.ReadFile(target))), "")
+}
