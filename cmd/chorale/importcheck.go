@@ -6,6 +6,7 @@ import (
 	"crypto/sha256"
 	"errors"
 	"fmt"
+	"hash"
 	"io"
 	"maps"
 	"slices"
@@ -34,7 +35,8 @@ type importPlan struct {
 	id        client.ProducerID
 	most      topic.Usage // of the topic limit, if each message had a new topic
 	malformed bool        // some lines are skipped
-	starts    []marker    // of the first messages; a sample has none
+	starts    []marker    // of the first messages and the last; the import marks starts[0]. A sample has none
+	topics    hash.Hash   // of those that --topic gives, because two templates can give the same ones
 
 	// The first and the last message that the cluster would refuse. Those that an earlier run has stored don't matter.
 	refusals []refusal
@@ -73,7 +75,7 @@ func (r *importRun) prepare(
 		return plan, err
 	}
 
-	plan.id, err = r.producerOf(ctx, file, plan.Separator)
+	plan.id, err = r.producerOf(ctx, file, plan)
 	if err != nil {
 		return plan, err
 	}
@@ -142,6 +144,9 @@ func (r *importRun) survey(
 	ctx context.Context, plan *importPlan, source messagefile.Entries, allows func(client.Message) error,
 ) error {
 	partitions := partitionSet{}
+	plan.topics = sha256.New()
+	var last messagefile.Entry
+	skippedFirst := 0
 	for e, err := range source {
 		bad, malformed := errors.AsType[*tsv.LineError](err)
 		switch {
@@ -149,9 +154,14 @@ func (r *importRun) survey(
 			return ctx.Err()
 		case malformed && r.skipBad:
 			plan.malformed = true
+			if plan.most.Topics == 0 {
+				skippedFirst++
+			}
 			continue
 		case malformed && r.sample: // it is stored up to this line
 			return nil
+		case malformed && plan.most.Topics == 0: // perhaps all lines are like this one
+			return r.notStored(r.at(bad.Number, errors.New(bad.Reason)))
 		case malformed:
 			return fmt.Errorf("%w\nNothing was imported. Use --skip-bad to leave such lines out",
 				r.at(bad.Number, errors.New(bad.Reason)))
@@ -162,21 +172,35 @@ func (r *importRun) survey(
 		}
 
 		r.bar.Add(1)
+		if r.template != "" {
+			fmt.Fprintln(plan.topics, e.Topic)
+		}
 		plan.most = plan.most.With(e.Topic, partitions.add(e.Topic))
 		if len(plan.starts) <= addedMessages && !r.sample {
 			plan.starts = append(plan.starts, r.markerOfStart(e))
 		}
+		payload := append(last.Payload[:0], e.Payload...)
+		last = e
+		last.Payload = payload
 		if err := allows(e.Message); err != nil {
 			plan.refusals = append(plan.refusals[:min(len(plan.refusals), 1)],
 				refusal{uint64(plan.most.Topics), r.at(e.Number, err)})
 		}
+	}
+
+	switch {
+	case len(plan.starts) == 0:
+	case skippedFirst > addedMessages: // after a repair, the first message won't be among the first ones
+		plan.starts = slices.Insert(plan.starts, 0, r.markerOfStart(last))
+	default:
+		plan.starts = append(plan.starts, r.markerOfStart(last))
 	}
 	return nil
 }
 
 // producerOf derives a producer ID from the text of a file, and from the flags that change its messages.
 func (p *importCmd) producerOf(
-	ctx context.Context, file *io.SectionReader, separator rune,
+	ctx context.Context, file *io.SectionReader, plan importPlan,
 ) (id client.ProducerID, err error) {
 	text, err := tsv.Decompress(io.NewSectionReader(file, 0, file.Size()))
 	if err != nil {
@@ -189,10 +213,10 @@ func (p *importCmd) producerOf(
 		fmt.Fprintf(hash, "%q", p.name)
 	}
 	if p.template != "" {
-		fmt.Fprintf(hash, "topic %q", p.template)
+		fmt.Fprintf(hash, "topics %x", plan.topics.Sum(nil))
 	}
-	if separator != 0 {
-		fmt.Fprintf(hash, "separator %q", separator)
+	if plan.Separator != 0 {
+		fmt.Fprintf(hash, "separator %q", plan.Separator)
 	}
 	if _, err := io.Copy(hash, cli.Interruptible(ctx, text)); err != nil {
 		return id, err

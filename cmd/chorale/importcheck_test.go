@@ -53,6 +53,13 @@ func TestImportChecksRightsFirst(t *testing.T) {
 	r.importsText(jsonLines("a/1", "1"), "^exit 1.*a/1 were deleted", token)
 }
 
+func TestImportRecognizesEquivalentTemplates(t *testing.T) {
+	r := newImportRig(t)
+	r.importsText("Id,n\n1,2\n", "^exit 0: 1 message stored", "--topic=a/{id}")
+	r.importsText("Id,n\n1,2\n", "^exit 0: 0 messages stored", "--topic=a/{Id}")
+	r.importsText("Id,n\n1,2\n", "^exit 0: 1 message stored", "--topic=a/{n}")
+}
+
 func TestImportAfterDeletion(t *testing.T) {
 	r := newImportRig(t)
 	file := jsonLines("a/1", "1", "a/2", "2", "a/2", "3")
@@ -74,6 +81,14 @@ func TestImportRecognizesRepairedFile(t *testing.T) {
 	r.importsText(jsonLines("a/1", "1"), "^exit 0")
 	r.wantPayloads("a/**", "2 3 1")
 	r.importsText(jsonLines("a/1", "1")+rest, "^exit 0: 3 messages stored", "--name=again")
+}
+
+func TestImportRecognizesManyRepairedLines(t *testing.T) {
+	r := newImportRig(t)
+	file := func(id string) string { return "id,n\n" + strings.Repeat(id+",0\n", addedMessages+2) + "2,2\n3,3\n" }
+	r.importsText(file(""), "^exit 0.*2 messages stored", "--topic=a/{id}", "--skip-bad")
+	r.importsText(file("1"), "^exit 1.*only the missing lines", "--topic=a/{id}")
+	r.wantPayloads("a/**", `{"id":"2","n":"2"} {"id":"3","n":"3"}`)
 }
 
 // TestImportRecognizesEditedFile stops an import in the middle: a fatal error and a kill leave the same marks.

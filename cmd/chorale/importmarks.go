@@ -19,7 +19,8 @@ import (
 //   - One depends on the whole file. It has a mark if the cluster has refused a message. That message has used up its
 //     number, so the next run would skip it and report success.
 //   - One depends only on the first message. It has an odd number of marks while only a part of the file is stored.
-//     An edited file has another hash, so its import would store that part again.
+//     An edited file has another hash, so its import would store that part again. If many lines before the first
+//     message are skipped, the last message takes its place.
 
 // addedMessages is how many messages an edit can add before the first one of the old file, and still be recognized.
 const addedMessages = 10
@@ -87,6 +88,6 @@ func anyIncomplete(ctx context.Context, c *client.Client, starts []marker) (bool
 	return false, nil
 }
 
-var errEdited = errors.New("the file begins like another one, of which only a part is imported, so that part " +
-	"would be stored twice. If that import was interrupted, repeat it with the unchanged file. Otherwise import a " +
+var errEdited = errors.New("the file begins or ends like another one, of which only a part is imported, so that " +
+	"part would be stored twice. If that import was interrupted, repeat it with the unchanged file. Otherwise import a " +
 	"file with only the missing lines, or choose a new --name to store all lines again")

@@ -29,7 +29,7 @@ const (
 )
 
 // separatorLine can precede the header, to tell Excel the separator.
-var separatorLine = regexp.MustCompile(`^"?sep=."?$`)
+var separatorLine = regexp.MustCompile(`^"?sep=([^\r\n])"?(?:[\r\n]|$)`)
 
 var errNotUTF8 = errors.New("invalid UTF-8: save the file as CSV UTF-8, or convert it with iconv")
 
@@ -40,6 +40,7 @@ type table struct {
 	header []string // without blanks around the names. Spreadsheets add empty columns, whose name is "".
 	names  []string // the header without those
 	padded bool     // a blank follows each separator
+	chosen bool     // the user or the file has named the separator
 }
 
 // openCSV finds the separator with which the first row is a header that has the needed columns.
@@ -53,10 +54,10 @@ func openCSV(text text, o Options) (File, error) {
 	var widest table
 	var why error // widest doesn't fit
 	for _, separator := range candidates {
-		t := table{Options: Options{o.Topic, separator}}
+		t := table{Options: Options{o.Topic, separator}, chosen: o.Separator != 0}
 		err := text.read(t.readHeader)
 		if err == nil {
-			err = t.checkHeader(o.Separator != 0)
+			err = t.checkHeader()
 		}
 
 		switch {
@@ -112,13 +113,13 @@ func (t *table) readHeader(r io.Reader) error {
 	return nil
 }
 
-const wantHeader = "The first row must name the columns: remove any title above it"
+const wantHeader = "If that line is a title, remove it: the first row must name the columns"
 
-func (t *table) checkHeader(separatorGiven bool) error {
+func (t *table) checkHeader() error {
 	var err error
 	if t.Topic != nil {
 		err = t.Topic.checkFields(t.names)
-		if len(t.header) == 1 && len(t.Topic.fields) == 0 && !separatorGiven {
+		if len(t.header) == 1 && len(t.Topic.fields) == 0 && !t.chosen {
 			err = fmt.Errorf("there is only the column %s. If that is right, add --separator ,", list(t.names))
 		}
 	} else {
@@ -155,6 +156,9 @@ func (t *table) read(r io.Reader, yield func(Entry, error) bool) error {
 		switch {
 		case err == io.EOF:
 			return nil
+		case err == nil && t.Separator == '\t' && !t.chosen && slices.ContainsFunc(cells, betweenDittoMarks):
+			return fmt.Errorf("line %d: a cell is only a quote, so the next rows would become its text: replace it. "+
+				`If it does begin a cell of several lines, add --separator $'\t'`, rows.first)
 		case err == nil:
 			e, err = t.entry(cells, &reused)
 		case err != errNotUTF8: // after a stray quote, nobody knows where the next row begins
@@ -166,6 +170,14 @@ func (t *table) read(r io.Reader, yield func(Entry, error) bool) error {
 			return nil
 		}
 	}
+}
+
+// betweenDittoMarks reports whether a quoted cell could also be the rows between two cells that are only a quote.
+// Many programs write TSV without quoting.
+func betweenDittoMarks(cell string) bool {
+	const ends = "\t\r\n"
+	return strings.Contains(cell, "\n") && strings.Contains(cell, "\t") &&
+		strings.IndexByte(ends, cell[0]) >= 0 && strings.IndexByte(ends, cell[len(cell)-1]) >= 0
 }
 
 func (t *table) entry(cells []string, r *record) (Entry, error) {

@@ -14,6 +14,7 @@ import (
 	"regexp"
 	"slices"
 	"time"
+	"unicode/utf8"
 
 	"chorale/client"
 	"chorale/cmd/internal/cli"
@@ -61,11 +62,13 @@ var (
 	textOutput   = regexp.MustCompile(`^\d+\t\d{4}-\d\d-\d\dT[\d:.]+Z\t`)
 	kcatOutput   = regexp.MustCompile(`^\{"topic":"[^"]*","partition":`)
 	sampleStream = regexp.MustCompile(`^\d+\t`)
-	jsonArray    = regexp.MustCompile(`^\s*\[\s*[{\]]`)
+	jsonArray    = regexp.MustCompile(`^\s*\[\s*[-{[\]"\d]`)
 	jsonIndented = regexp.MustCompile(`^\s*\{[ \t]*[\r\n]\s*"`)
 	jsonFirst    = regexp.MustCompile(`^\s*(\{|$)`)
 	jsonLater    = regexp.MustCompile(`[\r\n]\{\s*"[^"]`)
-	endsWithCR   = regexp.MustCompile(`^[^\r\n]*\r+([^\r\n]|$)`) // Python on Windows can end lines with CR CR LF
+	bzip2OrXZ    = regexp.MustCompile(`^(BZh\d1AY&SY|.7zXZ\x00)`)
+	// firstRow includes its end, which can be CR CR LF from Python on Windows. A quoted cell can have other line ends.
+	firstRow = regexp.MustCompile(`^(?:(?:^|[,;\t|])"(?:[^"]|"")*"|[^\r\n])*\r*\n?`)
 
 	errTextOutput = cli.Usagef("this is the text output of chorale subscribe, which has no headers: use chorale export")
 )
@@ -77,13 +80,15 @@ func Open(r *io.SectionReader, o Options) (File, error) {
 	if err != nil {
 		return File{}, err
 	}
-	text.crOnly = endsWithCR.Match(head)
+	text.crOnly = bytes.HasSuffix(firstRow.Find(head), []byte("\r"))
 
 	switch {
 	case bytes.HasPrefix(head, []byte(ParquetMagic)):
 		return openParquet(r, o)
 	case bytes.HasPrefix(head, []byte("PK\x03\x04")), bytes.HasPrefix(head, []byte("\xd0\xcf\x11\xe0")):
 		return File{}, errors.New("this is a workbook or a ZIP archive: save the sheet as CSV UTF-8, or unpack the archive")
+	case bzip2OrXZ.Match(head):
+		return File{}, errors.New("this is compressed with bzip2 or xz: unpack it first")
 	case bytes.IndexByte(head[:min(len(head), 2)], 0) >= 0:
 		return File{}, errors.New("this is binary data, or UTF-16 without a byte order mark: save it as UTF-8")
 	case textOutput.Match(head):
@@ -98,6 +103,9 @@ func Open(r *io.SectionReader, o Options) (File, error) {
 	}
 
 	if !jsonFirst.Match(head) {
+		if named := separatorLine.FindSubmatch(head); named != nil && o.Separator == 0 {
+			o.Separator, _ = utf8.DecodeRune(named[1])
+		}
 		table, err := openCSV(text, o)
 		if err == nil || !jsonLater.Match(head) { // otherwise these are JSON lines, of which the first is malformed
 			return table, err
@@ -127,11 +135,21 @@ func (t text) read(f func(io.Reader) error) error {
 	return f(decoded)
 }
 
-// crToLF changes the line ends. Unlike the transformers of package runes, it keeps invalid UTF-8.
+// crToLF changes each CR that no LF follows. Unlike the transformers of package runes, it keeps invalid UTF-8.
 type crToLF struct{ transform.NopResetter }
 
 func (crToLF) Transform(dst, src []byte, atEOF bool) (written, read int, err error) {
-	return transform.Nop.Transform(dst, bytes.ReplaceAll(src, []byte("\r"), []byte("\n")), atEOF)
+	written, read, err = transform.Nop.Transform(dst, src, atEOF)
+	for i, b := range src[:read] {
+		switch {
+		case b != '\r':
+		case i+1 == len(src) && !atEOF:
+			return i, i, transform.ErrShortSrc
+		case i+1 == len(src) || src[i+1] != '\n':
+			dst[i] = '\n'
+		}
+	}
+	return written, read, err
 }
 
 func (t text) head() (head []byte, err error) {
@@ -192,8 +210,13 @@ func checkMessageColumns(names []string, binary string) error {
 	if find(names, "topic") >= 0 && (find(names, "payload") >= 0 || find(names, binary) >= 0) {
 		return nil
 	}
+
+	field := "account"
+	if len(names) > 0 {
+		field = names[0]
+	}
 	return fmt.Errorf("want the columns topic and payload, but there is only %s. "+
-		"To store each row as a JSON payload, add a template such as --topic 'bank/{account}'", list(names))
+		"To store each row as a JSON payload, add a template such as --topic 'data/{%.40s}'", list(names), field)
 }
 
 // noteUnusedColumns names the columns of a table that an export doesn't have, or returns "".

@@ -9,6 +9,7 @@ import (
 
 	"chorale/client"
 
+	"github.com/go-json-experiment/json/jsontext"
 	"github.com/parquet-go/parquet-go"
 )
 
@@ -33,6 +34,7 @@ func openParquet(r *io.SectionReader, o Options) (File, error) {
 		p.file, err = parquet.OpenFile(r, r.Size(), parquet.SkipPageIndex(true), parquet.SkipBloomFilters(true))
 		if err == nil {
 			p.root, _ = newColumn(p.file.Root(), p.file.Metadata().Schema)
+			err = cmp.Or(checkSingleFile(r, p.file.Metadata()), checkDeltas(p.file.Metadata()), checkDictionaries(p.file))
 		}
 		return err
 	})
@@ -42,7 +44,8 @@ func openParquet(r *io.SectionReader, o Options) (File, error) {
 
 	f := File{Entries: p.entries, Unit: "row"}
 	if o.Topic != nil {
-		return f, o.Topic.checkFields(p.root.names)
+		f.Note, err = noteDataFrame(p.file)
+		return f, cmp.Or(err, o.Topic.checkFields(p.root.names))
 	}
 
 	f.Note = noteUnusedColumns(p.root.names, "payload_binary")
@@ -124,7 +127,11 @@ func (p parquetFile) entry(row fields, r *record) (e Entry, err error) {
 				return e, err
 			}
 		}
-		return p.Topic.entry(r)
+		e, err = p.Topic.entry(r)
+		if err == nil && !jsontext.Value(e.Payload).IsValid() {
+			err = errors.New("two columns, fields or keys of a map have the same name: rename one")
+		}
+		return e, err
 	}
 
 	name, badTopic := row.bytes("topic")
@@ -197,7 +204,7 @@ func parquetTime(value any) (string, error) {
 		return "", nil
 	case isCell && c.isBytes():
 		return string(c.ByteArray()), nil
-	case isCell:
+	case isCell && !c.isInfinite():
 		if at, _, ok := c.timestamp(); ok {
 			return FormatTime(at), nil
 		}

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"io"
 	"math"
+	"os"
 	"strings"
 	"testing"
 
@@ -66,6 +67,39 @@ func TestParquetNestedRecords(t *testing.T) {
 	}
 }
 
+// TestParquetOfOtherWriters reads the files of testdata/write.py.
+func TestParquetOfOtherWriters(t *testing.T) {
+	load := func(name string) string { return string(must.Get(os.ReadFile("testdata/" + name + ".parquet"))) }
+	for name, want := range map[string]string{
+		"far-apart": "cast the column to BIGINT",
+		"close":     `a={"v":1999}`,
+		"index":     `left the index "id" out`,
+		"twice":     "the same name",
+		"frame":     `"wait" becomes a number of microseconds. The column "month" becomes a number of periods`,
+		"filtered":  "index=False",
+		"polars":    `"ms" becomes a number of milliseconds. The column "ns" becomes a number of nanoseconds.`,
+	} {
+		file := load(name)
+		f, _ := Open(io.NewSectionReader(strings.NewReader(file), 0, int64(len(file))), Options{Topic: &Template{}})
+		if got := f.Note + readText(t, file, "a"); !strings.Contains(got, want) {
+			t.Errorf("%s: got %.300s", name, got)
+		}
+		if got := readText(t, load("index")+file, "a"); !strings.Contains(got, "several files") {
+			t.Errorf("%s after another file: got %.300s", name, got)
+		}
+	}
+}
+
+func TestParquetWithDamagedDictionary(t *testing.T) {
+	type row struct {
+		V string `parquet:"v,dict,uncompressed"`
+	}
+	file := must.Get(io.ReadAll(parquetOf(t, row{"alice"})))
+	if got := readText(t, strings.Replace(string(file), "alice", "alicf", 1), "a"); !strings.Contains(got, "checksum") {
+		t.Errorf("got %s", got)
+	}
+}
+
 func TestParquetTypes(t *testing.T) {
 	for _, c := range []struct {
 		node  parquet.Node
@@ -81,6 +115,9 @@ func TestParquetTypes(t *testing.T) {
 		{parquet.Decimal(2, 18, parquet.Int64Type), int64(-150), `:-1.50}`},
 		{parquet.Decimal(2, 4, parquet.FixedLenByteArrayType(2)), [2]byte{0xff, 0xfb}, `:-0.05}`},
 		{parquet.Date(), int32(-1), `:"1969-12-31"}`},
+		{parquet.Date(), int32(math.MaxInt32), "infinite time"},
+		{parquet.Timestamp(parquet.Microsecond), int64(-math.MaxInt64), "infinite time"},
+		{parquet.Time(parquet.Millisecond), int32(86_400_000), `:"24:00:00"}`},
 		{parquet.Time(parquet.Millisecond), int32(1500), `:"00:00:01.5"}`},
 		{parquet.Timestamp(parquet.Microsecond), int64(1), `:"1970-01-01T00:00:00.000001Z"}`},
 		{parquet.TimestampAdjusted(parquet.Millisecond, false), int64(0), `:"1970-01-01T00:00:00"}`},

@@ -83,7 +83,21 @@ func (c cell) isBytes() bool {
 
 const localTime = "2006-01-02T15:04:05.999999999"
 
+// isInfinite reports whether a cell has DuckDB's date or timestamp "infinity" or "-infinity".
+func (c cell) isInfinite() bool {
+	switch c.logical().(type) {
+	case *format.DateType:
+		return max(c.integer(), -c.integer()) == math.MaxInt32
+	case *format.TimestampType:
+		return max(c.integer(), -c.integer()) == math.MaxInt64
+	}
+	return false
+}
+
 func (c cell) appendJSON(b []byte) ([]byte, error) {
+	if c.isInfinite() {
+		return nil, errors.New("has an infinite time, which ISO 8601 lacks: replace it with null")
+	}
 	if at, zoned, ok := c.timestamp(); ok {
 		if zoned {
 			return jsontext.AppendQuote(b, FormatTime(at))
@@ -110,7 +124,11 @@ func (c cell) appendJSON(b []byte) ([]byte, error) {
 	case *format.DateType:
 		return jsontext.AppendQuote(b, time.Unix(c.integer()*secondsPerDay, 0).UTC().Format(time.DateOnly))
 	case *format.TimeType:
-		return jsontext.AppendQuote(b, since1970(c.integer(), t.Unit).UTC().Format("15:04:05.999999999"))
+		at := since1970(c.integer(), t.Unit).UTC()
+		if at.Unix() == secondsPerDay {
+			return append(b, `"24:00:00"`...), nil
+		}
+		return jsontext.AppendQuote(b, at.Format("15:04:05.999999999"))
 	case *format.DecimalType:
 		return append(b, c.decimal(int(t.Scale))...), nil
 	case *format.IntType:
@@ -132,7 +150,7 @@ func (c cell) appendJSON(b []byte) ([]byte, error) {
 	case parquet.Double:
 		return appendFloat(b, c.Double(), 64)
 	}
-	return nil, fmt.Errorf("has the type %s, which JSON lacks: convert it to text, such as base64", c.column.Type())
+	return nil, fmt.Errorf("has the type %s, which JSON lacks: convert it to text", c.column.Type())
 }
 
 func (c cell) integer() int64 {

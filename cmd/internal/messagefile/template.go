@@ -1,6 +1,7 @@
 package messagefile
 
 import (
+	"bytes"
 	"fmt"
 	"regexp"
 	"slices"
@@ -95,6 +96,10 @@ func (t *Template) fill(r *record) (string, error) {
 			return "", fmt.Errorf("the field %q is %.40s, but --topic needs a text or a number", field, value)
 		case '"':
 			value, _ = jsontext.AppendUnquote(nil, value) // it is valid
+		case '0': // pandas turns a column of integers into floats if a value is missing
+			if whole, fraction, _ := bytes.Cut(value, []byte(".")); len(bytes.Trim(fraction, "0")) == 0 {
+				value = whole
+			}
 		}
 		if err := checkName(field, string(value)); err != nil {
 			return "", err
