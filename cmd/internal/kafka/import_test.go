@@ -165,7 +165,8 @@ func TestMessages(t *testing.T) {
 	})
 }
 
-func TestInvalidTemplates(t *testing.T) {
+func TestTemplates(t *testing.T) {
+	must.OK(t, Template("a/{topic}/p{partition}/{key}").Check())
 	for _, template := range []Template{"", "a/{id}", "a/{key", "{key}-{partition}", "a/*", "_audit/{key}"} {
 		if template.Check() == nil {
 			t.Errorf("%q is accepted", template)
@@ -495,7 +496,7 @@ func TestFollow(t *testing.T) {
 		response.ErrorCode = kerr.KafkaStorageError.Code
 		return response, nil, true
 	})
-	im, ended := r.follow(func(text string) { told.Store(strings.HasPrefix(text, "waiting for Kafka")) })
+	im, ended := r.follow(func(text string) { told.Store(strings.Contains(text, "KAFKA_STORAGE_ERROR")) })
 	must.Eventually(t, "the import is complete", func() bool { return !im.Status().Complete.IsZero() })
 
 	down.Store(true)
