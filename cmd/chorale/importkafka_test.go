@@ -78,7 +78,8 @@ func TestImportKafkaWithTLSAndSASL(t *testing.T) {
 	}
 	r.wantPayloads("k", "PLAIN scram-sha-256 scram-sha-512")
 
-	imports("^exit 0.*no new records", "--kafka-password=wrong", "--kafka-password-file", file("password", []byte("secret\r\n")))
+	imports("^exit 0.*no new records",
+		"--kafka-password=wrong", "--kafka-password-file", file("password", []byte("secret\r\n")))
 	imports("^exit 1.*flags for TLS and SASL", "--kafka-password=wrong")
 	imports("^exit 1.*unknown authority", "--kafka-tls-ca", file("other", must.Get(certs.NewCA(time.Hour)).Cert))
 }
