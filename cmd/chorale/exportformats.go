@@ -174,7 +174,7 @@ func (p *parquetWriter) writeBatch(messages []client.Delivery) error {
 
 // Close ends the file with a footer that names no page index.
 //
-// parquet-go 0.32 always writes that index, and claims in it that a column without bounds has only empty values.
+// parquet-go 0.34 always writes that index, and claims in it that a column without bounds has only empty values.
 // Engines such as DataFusion then skip rows that match.
 // Readers use only the last footer, so a second one hides the index.
 func (p *parquetWriter) Close() error {
