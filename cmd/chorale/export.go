@@ -32,9 +32,9 @@ The name of --file chooses the format, unless you set --format:
 
 Add .gz or .zst to compress JSON lines. Any other extension needs --format.
 
-A payload that isn't UTF-8 is in payload_binary (Parquet) or payload_base64 (JSON). The field payload
-is then null. The file appears only when it is complete. It replaces an earlier one, and keeps
-that file's permissions.
+A payload that isn't UTF-8 is in payload_binary (Parquet) or payload_base64 (JSON). The field
+payload is then null. The file appears only when it is complete. It replaces an earlier one, and
+keeps that file's permissions.
 
 Deleted topics are left out. The command lists on stderr the deletions that happened within the
 exported part of the stream.

@@ -96,12 +96,17 @@ type importCmd struct {
 func newImportCmd() *cobra.Command {
 	p := importCmd{cap: defaultSampleCap, timeout: time.Minute}
 	cmd := &cobra.Command{
-		Use:     "import FILE|-|KAFKA_TOPIC...",
+		Use:     "import FILE|-",
 		Short:   "Publish a file or a Kafka topic, with deduplication",
 		Long:    importLong,
 		Example: importExample,
-		Args:    cobra.MinimumNArgs(1),
-		RunE:    p.Connected(p.run),
+		Args: func(cmd *cobra.Command, args []string) error {
+			if len(args) > 1 && !cmd.Flags().Changed("kafka") {
+				return cli.Usagef("got %d files: import one at a time", len(args))
+			}
+			return cobra.MinimumNArgs(1)(cmd, args)
+		},
+		RunE: p.Connected(p.run),
 	}
 
 	p.AddFlags(cmd)
@@ -134,9 +139,6 @@ func (p *importCmd) run(cmd *cobra.Command, c *client.Client, args []string) err
 	}
 	if err := refuseKafkaFlags(cmd); err != nil {
 		return err
-	}
-	if len(args) > 1 {
-		return cli.Usagef("got %d files: import one at a time", len(args))
 	}
 	options, err := p.fileOptions(cmd)
 	if err != nil {
