@@ -118,11 +118,17 @@ case $name in
     failed=
     timed objects -run 'TestObjectStore|TestCrowdDuringFailures' -history 256 -local 128 -rounds 1 \
       -kept 16 -clients 300 -outage 10s || failed=' objects'
+    # One bug for each kind of evidence: a lost message, a crash, a client's violation, and files that differ.
+    planted='ack-before-commit|unsynced-votes|tip-hand-off|one-node-differs'
     # kafka and planted wait most of the time, so they run beside the others.
     timed kafka &
     kafka=$!
-    if [ "$(uname)" = Linux ]; then timed planted; else echo 'SKIPPED the suite planted, because it needs Linux'; fi &
-    for suite in alerts 'console -topics 20000' engines interop; do
+    if [ "$(uname)" = Linux ]; then
+      timed planted -run "TestChaos\$/^($planted)\$"
+    else
+      echo 'SKIPPED the suite planted, because it needs Linux'
+    fi &
+    for suite in alerts 'console -short -topics 20000 -groups 1000' engines interop; do
       timed $suite || failed="$failed ${suite%% *}"
     done
     wait $! || failed="$failed planted"

@@ -21,6 +21,18 @@ jobs:
       # Each run has its own million of seeds. A finding prints the command that repeats it.
       - run: make sim HISTORIES=5000 FROM=${{ github.run_number }}000000
 
+  # CI has time for only some of these bugs.
+  planted:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 45
+    container:
+      image: golang:1.26-bookworm
+      options: --privileged --init
+    steps:
+      - uses: actions/checkout@v6
+      - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
+      - run: make suite NAME=planted
+
   fuzz:
     runs-on: ubuntu-24.04
     timeout-minutes: 180

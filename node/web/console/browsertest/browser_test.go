@@ -33,7 +33,7 @@ type browser struct {
 	site string // the address of the console
 	axe  string // the source of axe-core
 
-	briefAudits bool // audit only the dark theme on a phone, and the light one on a desktop
+	briefAudits bool // audit only the dark theme on a phone, and the light one on a desktop, as -short does
 
 	networkChanged atomic.Bool // Chromium has dropped a request, because a network interface has appeared or gone
 
@@ -261,7 +261,7 @@ func (b *browser) audit(name string) {
 	must.OK(b.t, err)
 	for _, width := range []int{400, 1400} {
 		for _, theme := range []string{"dark", "light"} {
-			if b.briefAudits && (width == 400) != (theme == "dark") {
+			if (b.briefAudits || testing.Short()) && (width == 400) != (theme == "dark") {
 				continue
 			}
 			b.setView(width, theme)
