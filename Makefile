@@ -83,7 +83,7 @@ NEW_PYTHON := $$(git ls-files '*.py' | grep -vxFf .ci/older-python)
 NEW_SOURCE := $$(git ls-files '*.py' ':!*/tests/*' ':!*/testdata/*' | grep -vxFf .ci/older-python)
 python      = --version && client/python/tools.sh -m $(1)
 JAVASCRIPT := $$(git ls-files '*.js' '*.mjs')
-# The arguments of npm and javac. If the program is installed, a script then runs the formatter.
+# The arguments of npm and mvn. If the program is installed, a script then runs the formatter.
 typescript = --version && .ci/typescript/check $(1)
 java       = --version && client/java/format.sh $(1) $$(git ls-files '*.java')
 
@@ -101,7 +101,7 @@ check-format: ## check the format of Go, Python, JavaScript, TypeScript and Java
 	$(call with,clang-format-14,--dry-run --Werror $(JAVASCRIPT))
 	$(call with,eslint,--format unix --no-ignore $(JAVASCRIPT))
 	$(call with,npm,$(call typescript,--check))
-	$(call with,javac,$(call java,--check))
+	$(call with,mvn,$(call java,--check))
 	$(TEST) ./internal/tidy
 
 # Unlike go tool, go run compiles with GOFLAGS, and so shares the build cache.
@@ -122,7 +122,7 @@ format: ## format Go, Python, JavaScript, TypeScript and Java (names each format
 	gofmt -w $$(git ls-files '*.go')
 	$(call with,black,--line-length 120 --quiet $(PYTHON))
 	$(call with,npm,$(call typescript,--write))
-	$(call with,javac,$(call java,--write))
+	$(call with,mvn,$(call java,--write))
 	$(call with,clang-format-14,-i $(JAVASCRIPT))
 
 # Read the diff of the golden bytes before you commit it: they are the formats of the log, snapshots and registers.

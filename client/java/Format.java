@@ -31,7 +31,7 @@ final class Format {
             Map.entry("keep_type_declaration_on_one_line", "one_line_if_empty"));
 
     public static void main(String[] args) throws Exception {
-        Map<String, String> options = new HashMap<>(Map.of("org.eclipse.jdt.core.compiler.source", "17"));
+        Map<String, String> options = new HashMap<>(Map.of("org.eclipse.jdt.core.compiler.source", "25"));
         STYLE.forEach((name, value) -> options.put("org.eclipse.jdt.core.formatter." + name, value));
         CodeFormatter formatter = ToolFactory.createCodeFormatter(options, ToolFactory.M_FORMAT_EXISTING);
 

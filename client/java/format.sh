@@ -1,19 +1,14 @@
 #!/bin/sh
-# Formats Java with Debian's packages of Eclipse's formatter. make check-format and make format call it.
+# Formats Java with Eclipse's formatter, which Maven downloads. make check-format and make format call it.
 #
 #     client/java/format.sh --check|--write FILE...
-#
-# A missing package is only an error if REQUIRE_PROGRAMS is set.
 set -eu
 
-jars=/usr/share/java
-for part in jdt-core text core-resources osgi; do
-  if [ ! -e $jars/eclipse-$part.jar ]; then
-    echo "SKIPPED the format of Java, because the package libeclipse-$part-java is not installed"
-    [ -z "${REQUIRE_PROGRAMS:-}" ]
-    exit
-  fi
-done
+here=$(dirname "$0")
+quick_start='-XX:TieredStopAtLevel=1 -XX:+UseSerialGC'
+classpath=$(mktemp)
+trap 'rm -f "$classpath"' EXIT
 
-classes=$(printf %s: $jars/eclipse-*.jar $jars/equinox-*.jar $jars/osgi.*.jar)
-exec java -XX:TieredStopAtLevel=1 -XX:+UseSerialGC -classpath "${classes%:}" "$(dirname "$0")/Format.java" "$@"
+MAVEN_OPTS=${MAVEN_OPTS:-$quick_start} mvn --quiet --batch-mode --file "$here/format-pom.xml" \
+  dependency:build-classpath -Dmdep.outputFile="$classpath"
+java $quick_start -classpath "@$classpath" "$here/Format.java" "$@"

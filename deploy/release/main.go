@@ -34,8 +34,8 @@ type artifact struct {
 	perTarget func(*project, *binary) (file, error)
 }
 
-// A tool is a program that an artifact needs, apart from Go and git.
-type tool struct{ program, debianPackage string }
+// A tool is a program that an artifact needs, apart from Go and git. The hint says what to install.
+type tool struct{ program, hint string }
 
 var allArtifacts = []artifact{
 	{name: "archive", perTarget: archive},
@@ -44,10 +44,10 @@ var allArtifacts = []artifact{
 	{name: "image", perTarget: image, linuxOnly: true},
 	{name: "sbom", perTarget: sbom},
 	{name: "notices", perTarget: notices},
-	{name: "wheel", once: wheel, tools: []tool{{"python3", "python3-venv"}}},
-	{name: "server-wheel", perTarget: serverWheel, tools: []tool{{"python3", "python3-venv"}}},
-	{name: "npm", once: npmArchive, tools: []tool{{"node", "nodejs"}, {"npm", "npm"}}},
-	{name: "jar", once: jar, tools: []tool{{"javac", "default-jdk-headless"}, {"mvn", "maven"}}},
+	{name: "wheel", once: wheel, tools: []tool{{"python3", "in Debian: python3-venv"}}},
+	{name: "server-wheel", perTarget: serverWheel, tools: []tool{{"python3", "in Debian: python3-venv"}}},
+	{name: "npm", once: npmArchive, tools: []tool{{"node", "in Debian: nodejs"}, {"npm", "in Debian: npm"}}},
+	{name: "jar", once: jar, tools: []tool{{"javac", "JDK 25 or later"}, {"mvn", "Maven 3.10 or later"}}},
 	{name: "pom", once: pom},
 	{name: "sources-jar", once: sourcesJar},
 	{name: "chart", once: chart},
@@ -168,7 +168,7 @@ func checkTools(artifacts []artifact) error {
 		complete := true
 		for _, t := range a.tools {
 			if _, err := exec.LookPath(t.program); err != nil {
-				missing += fmt.Sprintf("\n  - The artifact %s needs %s (in Debian: %s).", a.name, t.program, t.debianPackage)
+				missing += fmt.Sprintf("\n  - The artifact %s needs %s (%s).", a.name, t.program, t.hint)
 				complete = false
 			}
 		}

@@ -87,7 +87,7 @@ func Compile(client, source, classes string) ([]string, error) {
 	}
 
 	javac := exec.Command("javac", "-J-XX:TieredStopAtLevel=1", "-J-XX:+UseSerialGC",
-		"-Xlint:all", "-Werror", "-encoding", "UTF-8", "-d", classes,
+		"-Xlint:all", "-Werror", "-d", classes,
 		"-classpath", libraries, "-sourcepath", filepath.Join(client, "src/main/java"), source)
 	if out, err := javac.CombinedOutput(); err != nil {
 		return nil, fmt.Errorf("compile %s: %w\n%s", source, err, out)

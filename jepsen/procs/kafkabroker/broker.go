@@ -1,4 +1,4 @@
-// Package kafkabroker runs a real Kafka broker on loopback, for tests and benchmarks. It needs Java 17, and Maven to
+// Package kafkabroker runs a real Kafka broker on loopback, for tests and benchmarks. It needs Java 25, and Maven to
 // download the libraries that pom.xml names.
 package kafkabroker
 

@@ -200,7 +200,7 @@ final class Connection {
 
     /** Rounds up, and never returns 0, which would mean no limit. */
     private int millisLeft() {
-        return (int) Math.max(1, Math.min((deadline - System.nanoTime()) / 1_000_000 + 1, Integer.MAX_VALUE));
+        return Math.clamp((deadline - System.nanoTime()) / 1_000_000 + 1, 1, Integer.MAX_VALUE);
     }
 
     /** HttpCore's side of the connection. */

@@ -28,9 +28,7 @@ final class Scope implements AutoCloseable {
 
     /** Returns a thread that isn't started yet, and won't keep the JVM alive. */
     static Thread daemon(String name, Runnable task) {
-        var thread = new Thread(task, "chorale-".concat(name));
-        thread.setDaemon(true);
-        return thread;
+        return Thread.ofPlatform().name("chorale-".concat(name)).daemon().unstarted(task);
     }
 
     static InterruptException interrupted() {

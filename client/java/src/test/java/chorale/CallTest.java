@@ -16,6 +16,7 @@ import java.util.Optional;
 import java.util.Set;
 import java.util.concurrent.Callable;
 import java.util.concurrent.CopyOnWriteArrayList;
+import java.util.concurrent.FutureTask;
 import java.util.concurrent.LinkedBlockingQueue;
 import java.util.concurrent.atomic.AtomicInteger;
 import java.util.stream.IntStream;
@@ -115,6 +116,22 @@ class CallTest {
 
             client.get("t");
             assertEquals(1, Set.copyOf(targets).size());
+        }
+    }
+
+    @Test
+    void anInterruptEndsACallInAVirtualThread() throws Exception {
+        try (Client client = Client.dial(node.options().stallTimeout(Duration.ofHours(1)))) {
+            var interrupted = new FutureTask<>(() -> client.get("t"));
+            Thread caller = Thread.startVirtualThread(interrupted);
+            node.take();
+            caller.interrupt();
+            Background.assertFails(InterruptException.class, interrupted);
+
+            node.serve(request -> request.reply(404, NO_MESSAGE));
+            var later = new FutureTask<>(() -> client.get("t"));
+            Thread.startVirtualThread(later);
+            assertEquals(Optional.empty(), later.get());
         }
     }
 

@@ -20,24 +20,18 @@ class ReadmeTest {
     /** The first block is a whole program. The others are classes, or statements that use a client. */
     private static final String PROGRAM = """
             import static org.junit.jupiter.api.Assertions.*;
-            import java.lang.reflect.*;
-            import java.nio.file.*;
-            import java.time.*;
-            import java.util.*;
-            import java.util.concurrent.*;
+            import java.lang.reflect.Proxy;
             import org.junit.jupiter.api.*;
             %s
-            class Readme {
-                public static void main(String[] args) throws Exception {
-                    Hello.main(args);
-                    new OrdersTest().paysAfterAConflict();
-                    try (var cluster = FailoverTest.cluster) {
-                        new FailoverTest().paysWithoutTheLeader();
-                    }
-                    Orders.pay(Client.dial("localhost:7071"), "shop/orders/7");
-                    try (Client client = Client.dial("localhost:7071")) {
-                        {%s}
-                    }
+            void main() throws Exception {
+                hello();
+                new OrdersTest().paysAfterAConflict();
+                try (var cluster = FailoverTest.cluster) {
+                    new FailoverTest().paysWithoutTheLeader();
+                }
+                Orders.pay(Client.dial("localhost:7071"), "shop/orders/7");
+                try (Client client = Client.dial("localhost:7071")) {
+                    {%s}
                 }
             }
             """;
@@ -50,14 +44,14 @@ class ReadmeTest {
     void printsWhatItSays(@TempDir Path dir) throws Exception {
         String readme = Files.readString(Path.of("README.md"));
         List<String> blocks = find("(?s)```java\n(.*?)```", readme);
-        var byIsClass = blocks.stream().collect(Collectors.partitioningBy(block -> block.contains("class ")));
-        String classes = String.join("", byIsClass.get(true));
-        String source = PROGRAM.formatted(classes, String.join("} {", byIsClass.get(false)))
+        var byIsClass = blocks.stream().skip(1).collect(Collectors.partitioningBy(block -> block.contains("class ")));
+        String members = blocks.getFirst().replace("main()", "hello()") + String.join("", byIsClass.get(true));
+        String source = PROGRAM.formatted(members, String.join("} {", byIsClass.get(false)))
                 .replace("localhost:7071", System.getenv("TEST_PLAIN_NODE"))
                 .replaceAll("n\\d.example.org:7071", RealCluster.options().addresses.get(0));
 
         String classPath = dir + ":" + System.getProperty("java.class.path");
-        Path file = Files.writeString(dir.resolve("Hello.java"), source);
+        Path file = Files.writeString(dir.resolve("Readme.java"), source);
         assertEquals(0, ToolProvider.getSystemJavaCompiler().run(null, null, null, "-cp", classPath, file.toString()));
 
         Path output = dir.resolve("output");

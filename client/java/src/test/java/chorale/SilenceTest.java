@@ -36,7 +36,7 @@ class SilenceTest {
     /** The first ping is answered late. After that, only the second witness answers. */
     private void ping(URI node) {
         if (!outage.get()) {
-            pings.put(Thread.currentThread().getId(), node);
+            pings.put(Thread.currentThread().threadId(), node);
             if (node.equals(witness)) {
                 silence.of(witness).hear();
             }

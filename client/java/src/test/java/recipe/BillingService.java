@@ -67,7 +67,7 @@ class BillingService implements SmartLifecycle, HealthIndicator, MeterBinder {
         State state = client.state();
         Health.Builder health = state == State.CONNECTED && isRunning() ? Health.up() : Health.down();
         if (run != null && run.isCompletedExceptionally()) {
-            health.withException(run.handle((nothing, error) -> error.getCause()).join());
+            health.withException(run.exceptionNow());
         }
         return health.withDetail("state", state).withDetail("slots", consumer.slots()).build();
     }
