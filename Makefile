@@ -78,7 +78,7 @@ define with
   else echo 'SKIPPED $(1), because it is not installed'; [ -z "$$REQUIRE_PROGRAMS" ]; fi
 endef
 PYTHON     := $$(git ls-files '*.py')
-# ruff and mypy check the Python files that came after release 0.1.0, and mypy leaves out the tests.
+# All rules of ruff apply to the Python files that came after release 0.1.0. mypy checks those, except for the tests.
 NEW_PYTHON := $$(git ls-files '*.py' | grep -vxFf .ci/older-python)
 NEW_SOURCE := $$(git ls-files '*.py' ':!*/tests/*' ':!*/testdata/*' | grep -vxFf .ci/older-python)
 python      = --version && client/python/tools.sh -m $(1)
@@ -94,8 +94,8 @@ check-format: export NODE_PATH := /usr/share/nodejs
 check-format: ## check the format of Go, Python, JavaScript, TypeScript and Java in seconds (skips what isn't installed)
 	@unformatted=$$(gofmt -l $$(git ls-files '*.go')); \
 	  if [ -n "$$unformatted" ]; then echo 'run make format, because gofmt would change:'; echo "$$unformatted"; exit 1; fi
-	$(call with,black,--line-length 120 --quiet --check --diff $(PYTHON))
-	$(call with,pyflakes3,$(PYTHON))
+	$(call with,python3,$(call python,ruff format --no-cache --quiet --diff $(PYTHON)))
+	$(call with,python3,$(call python,ruff check --no-cache --select F $(PYTHON)))
 	$(call with,python3,$(call python,ruff check --no-cache $(NEW_PYTHON)))
 	$(call with,python3,$(call python,mypy --strict --follow-imports silent --cache-dir bin/mypy $(NEW_SOURCE)))
 	$(call with,clang-format-14,--dry-run --Werror $(JAVASCRIPT))
@@ -120,7 +120,7 @@ vet: ## run go vet, staticcheck, govulncheck, and actionlint if it is installed
 
 format: ## format Go, Python, JavaScript, TypeScript and Java (names each formatter that isn't installed)
 	gofmt -w $$(git ls-files '*.go')
-	$(call with,black,--line-length 120 --quiet $(PYTHON))
+	$(call with,python3,$(call python,ruff format --no-cache --quiet $(PYTHON)))
 	$(call with,npm,$(call typescript,--write))
 	$(call with,mvn,$(call java,--write))
 	$(call with,clang-format-14,-i $(JAVASCRIPT))

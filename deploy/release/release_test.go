@@ -102,7 +102,7 @@ func TestArtifacts(t *testing.T) {
 		out.run(t, "docker inspect -f '{{.Config.User}} {{.Config.Healthcheck.Test}}' "+id, "65532:65532 [CMD /chorale")
 	})
 	t.Run("wheel", func(t *testing.T) {
-		need(t, "python3 -c 'import ensurepip, sys; sys.exit(sys.version_info < (3, 11))'")
+		need(t, "python3 -c 'import ensurepip, sys; sys.exit(sys.version_info < (3, 15))'")
 		out.run(t, "python3 -m venv venv; venv/bin/pip install --no-index *.whl", "client-0.0.1rc2")
 		out.run(t, "cmp venv/bin/chorale "+program)
 		must.OK(t, file{name: "use.py", data: []byte(useWheel)}.writeTo(out.dir))

@@ -18,9 +18,8 @@ For a secured cluster, pass tls_ca="ca.crt" and token=secret to `dial`.
 For asyncio, import chorale.aio.
 """
 
-from typing import TYPE_CHECKING
-
 from ._batches import Batch
+lazy from ._consumer import Consumer  # it needs asyncio, which takes long to import
 from ._consuming import ConsumerOptions, ConsumerStats
 from ._deletion import DeleteResult, DeletionPreview, ErasureBatch, ErasureGroup, Impact
 from ._entities import Entity
@@ -163,18 +162,3 @@ __all__ = [
     "resume",
     "tip",
 ]
-
-if TYPE_CHECKING:
-    from ._consumer import Consumer
-else:
-
-    def __getattr__(name: str) -> object:
-        """Import the consumer only for programs that use it. It needs asyncio, which takes long to import."""
-        if name != "Consumer":
-            raise AttributeError(f"module 'chorale' has no attribute {name!r}")
-        from ._consumer import Consumer
-
-        return Consumer
-
-    def __dir__() -> list[str]:
-        return [*globals(), "Consumer"]

@@ -332,9 +332,9 @@ class Cluster:
                 response = yield from self.attempt(node, Request(_MEMBERS, probe=True))
                 if _status(response).get("not_ready"):  # a caller with a short deadline may never see a refusal
                     self.nodes.failed(node)
-            except (Silent, Stalled):
+            except Silent, Stalled:
                 continue
-            except (Broken, errors.Error):
+            except Broken, errors.Error:
                 pass
             return
 
@@ -622,7 +622,7 @@ def _failure(r: Response) -> errors.Error:
     text = b" ".join(r.lines).decode(errors="replace")
     try:
         return errors.from_json(r.status, json.loads(text))
-    except (ValueError, KeyError, TypeError):  # from a proxy, for example
+    except ValueError, KeyError, TypeError:  # from a proxy, for example
         text = " ".join(re.sub("<head>.*</head>|<[^>]*>", " ", text[:4096]).split())
         if r.status == 401:
             text = "a proxy wants a password: use an address such as https://user:password@host"

@@ -3,7 +3,7 @@
 import inspect
 from collections.abc import Callable
 from dataclasses import dataclass
-from typing import TypeAlias, TypedDict
+from typing import TypedDict
 
 from . import _errors as errors
 from . import _outputs
@@ -11,7 +11,7 @@ from ._groups import Input
 from ._subscribe import OnDeleted, OnExpired
 from ._types import Start
 
-OnFailure: TypeAlias = Callable[[Input, BaseException], object]
+type OnFailure = Callable[[Input, BaseException], object]
 
 
 class ConsumerOptions(TypedDict, total=False):

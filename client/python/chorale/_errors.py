@@ -1,9 +1,8 @@
 """The exceptions of the package."""
 
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
-if TYPE_CHECKING:
-    from ._types import Ack, Gap
+lazy from ._types import Ack, Gap, decode_gap  # that module imports this one
 
 
 class Error(Exception):
@@ -149,8 +148,6 @@ def from_json(status: int, body: dict[str, Any]) -> Error:
     if isinstance(error, ConditionError):
         error.index, error.last_seq = body["index"], body.get("last_seq", 0)
     if isinstance(error, ExpiredError):
-        from ._types import decode_gap  # that module imports this one
-
         error.gap = decode_gap({"after": 0} | body)
     if isinstance(error, QuotaError):
         error.retry_after = body.get("retry_after", 0.0)

@@ -206,8 +206,7 @@ class Socket(socket.socket):
 
 
 class Closable(Protocol):
-    def close(self) -> None:
-        ...
+    def close(self) -> None: ...
 
 
 class Scope:
@@ -418,7 +417,7 @@ class TLSConnection(Connection):
         def decrypt() -> bytes:
             try:
                 parts = [self._tls.read(1 << 14)]
-            except (ssl.SSLEOFError, ssl.SSLZeroReturnError):  # HTTP notices a truncated response
+            except ssl.SSLEOFError, ssl.SSLZeroReturnError:  # HTTP notices a truncated response
                 return b""
             while parts[-1] and self._incoming.pending:  # each read returns one record of at most 16 KiB
                 try:

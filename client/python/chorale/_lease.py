@@ -83,7 +83,7 @@ class Settings:
         while True:
             try:
                 return await _loop.run(steps(since))
-            except (errors.UnavailableError, errors.QuotaError):
+            except errors.UnavailableError, errors.QuotaError:
                 pass  # the call has reported the wait
             finally:
                 self.cluster.log()

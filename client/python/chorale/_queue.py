@@ -103,7 +103,7 @@ def _fresh(error: errors.Error) -> errors.Error:
 def consecutive_acks(seq: int, count: int, duplicate: bool) -> list[Ack]:
     """Return the acks of `count` messages. Loops in C take a fifth of the time of a frozen class's constructor."""
     acks = list(map(object.__new__, repeat(Ack, count)))
-    deque(map(vars(Ack)["seq"].__set__, acks, range(seq, seq + count)), 0)
+    deque(map(vars(Ack)["seq"].__set__, acks, range(seq, seq + count), strict=True), 0)
     deque(map(vars(Ack)["duplicate"].__set__, acks, repeat(duplicate)), 0)
     return acks
 
@@ -140,7 +140,7 @@ class Queue:
         while self._calls and self._elect(None).has_left():
             try:
                 newest = next(reversed(self._calls))
-            except (RuntimeError, StopIteration):  # another thread has changed the calls
+            except RuntimeError, StopIteration:  # another thread has changed the calls
                 continue
             if newest.is_waiting():
                 return newest.wake()
@@ -169,7 +169,7 @@ class Queue:
         leader = self._elect(None)
         return leader.caller == thread and not leader.has_left()
 
-    def turn(self, call: Call, work: Callable[["Queue"], Steps[None]]) -> Steps[None] | None:
+    def turn(self, call: Call, work: Callable[[Queue], Steps[None]]) -> Steps[None] | None:
         """Return the steps with which a call gets its result, or None if it must wait to be woken."""
         if self._elect(call) is call:
             return self._lead(call, work)
@@ -177,7 +177,7 @@ class Queue:
             return self._interrupt(call, work)
         return None
 
-    def _lead(self, call: Call, work: Callable[["Queue"], Steps[None]]) -> Steps[None]:
+    def _lead(self, call: Call, work: Callable[[Queue], Steps[None]]) -> Steps[None]:
         while call.result is None:
             self._work = self._work or work(self)
             if (step := next(self._work, None)) is None:  # an exception from a signal handler ends it, too
@@ -185,7 +185,7 @@ class Queue:
             elif not (yield from _pass_on(step, call)):
                 return
 
-    def _interrupt(self, call: Call, work: Callable[["Queue"], Steps[None]]) -> Steps[None]:
+    def _interrupt(self, call: Call, work: Callable[[Queue], Steps[None]]) -> Steps[None]:
         """Serve a call that a signal handler or a finalizer makes while the leader is suspended below it."""
         while call.result is None:
             for step in work(self):

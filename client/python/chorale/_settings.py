@@ -114,9 +114,7 @@ class TLS:
     def _load(self) -> ssl.SSLContext:
         ca, cert, key = self._paths
         context = ssl.create_default_context(cafile=ca)
-        # Trust the same certificates as Go, in all versions of Python.
-        context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
-        context.verify_flags &= ~ssl.VERIFY_X509_STRICT
+        context.verify_flags &= ~ssl.VERIFY_X509_STRICT  # trust the same certificates as Go
         if cert:
             context.load_cert_chain(cert, key, _refuse_password)
         return context
@@ -171,8 +169,7 @@ class Node:
     def __init__(self, address: str, token: Token, tls: TLS) -> None:
         if not isinstance(address, str) or not _ADDRESS.fullmatch(address):
             raise InvalidError(
-                "an address is invalid: pass each as an argument of its own, "
-                "such as host:7071 or https://host/prefix"
+                "an address is invalid: pass each as an argument of its own, such as host:7071 or https://host/prefix"
             )
         if "//" not in address:
             address = ("https://" if tls.wanted else "http://") + address

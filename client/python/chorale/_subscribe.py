@@ -402,7 +402,7 @@ class Source:
                 return (yield from self.cluster.call(self._request_after(tail, until), self._wait_began()))
             except errors.ClosedError:
                 break
-            except (errors.UnavailableError, errors.QuotaError):
+            except errors.UnavailableError, errors.QuotaError:
                 pass  # the call has reported the wait
             yield from sleep(backoff.pause())
         return None

@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 # A for loop gets this many messages at most before it checks whether a report of its lag is due.
 _LONGEST_RUN = 512
 _RUN_SECONDS = 0.01
-# So many messages are created at once. From 700 new objects on, Python's garbage collector would visit them all.
+# So many messages are created at once. From 2,000 new objects on, Python's garbage collector would visit them all.
 _CURSOR_MESSAGES = 512
 
 

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any, Self, TypeVar, Unpack
 from . import _deletion, _entities, _groups, _letters, _publish, _state, _subscribe, _subscription
 from ._batches import Batch
 from ._cluster import Cluster
+lazy from ._consumer import Consumer  # it needs asyncio, which takes long to import
 from ._consuming import ConsumerOptions
 from ._deletion import DeleteResult, DeletionPreview, ErasureBatch
 from ._entities import Entity
@@ -34,8 +35,6 @@ from ._users import Filters, UserToken, issue
 
 if TYPE_CHECKING:
     import pyarrow
-
-    from ._consumer import Consumer
 
 T = TypeVar("T")
 
@@ -275,7 +274,7 @@ class Client:
         """Experimental. Return how far an erasure is, given `DeleteResult.erasure`."""
         return self._call(_deletion.erasure(self._cluster, number), timeout)
 
-    def consumer(self, group: str, *filters: str, **options: Unpack[ConsumerOptions]) -> "Consumer":
+    def consumer(self, group: str, *filters: str, **options: Unpack[ConsumerOptions]) -> Consumer:
         """Return a consumer for a group. Its method `run` does the work.
 
         With filters, `run` creates the group if necessary. `ConsumerOptions` lists all keywords.
@@ -283,8 +282,6 @@ class Client:
         `dead_letter` is experimental. `attempts` is experimental. `on_deleted` is experimental.
         `dead_letter_after` is experimental.
         """
-        from ._consumer import Consumer  # it needs asyncio, which takes long to import
-
         return Consumer(self._cluster, group, filters, options, self.group)
 
     def create_group(

@@ -30,12 +30,10 @@ class Headers(tuple[Header, ...]):
     __slots__ = ()
 
     @overload
-    def get(self, key: str) -> bytes | None:
-        ...
+    def get(self, key: str) -> bytes | None: ...
 
     @overload
-    def get(self, key: str, default: T) -> bytes | T:
-        ...
+    def get(self, key: str, default: T) -> bytes | T: ...
 
     def get(self, key: str, default: Any = None) -> Any:
         """Return the last value of a key, or `default`."""
@@ -49,16 +47,13 @@ class Headers(tuple[Header, ...]):
         return tuple(self)
 
     @overload
-    def __getitem__(self, key: str, /) -> bytes:
-        ...
+    def __getitem__(self, key: str, /) -> bytes: ...
 
     @overload
-    def __getitem__(self, key: SupportsIndex, /) -> Header:
-        ...
+    def __getitem__(self, key: SupportsIndex, /) -> Header: ...
 
     @overload
-    def __getitem__(self, key: slice, /) -> tuple[Header, ...]:
-        ...
+    def __getitem__(self, key: slice, /) -> tuple[Header, ...]: ...
 
     def __getitem__(self, key: Any, /) -> Any:
         if not isinstance(key, str):

@@ -167,9 +167,9 @@ class Consumer(_member.Consumer):
 
         async def turn(lease: Lease) -> None:
             for call in lease.calls(handler):
-                # Each call has its own task, because a handler can change the cancellation state of its task. For
-                # example, a failed TaskGroup leaves cancelling() raised before Python 3.13. The worker's state thus
-                # says only whether the consumer is canceled. The await passes that cancellation on to the handler.
+                # Each call has its own task, because a handler can change the cancellation state of its task, for
+                # example by canceling it. The worker's state thus says only whether the consumer is canceled. The await
+                # passes that cancellation on to the handler.
                 failures: list[BaseException] = []
                 task = asyncio.create_task(attempt(lease, call, failures))
                 try:

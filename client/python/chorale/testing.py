@@ -187,7 +187,7 @@ class Cluster:
         """Return a node's status, which is empty if it doesn't answer."""
         try:
             return self._ask(node, "GET", "status", timeout=5)
-        except (OSError, HTTPException):
+        except OSError, HTTPException:
             return {}
 
     def _ask(self, node: int, method: str, target: str, timeout: float = _PATIENCE_SECONDS) -> dict[str, Any]:

@@ -97,14 +97,8 @@ class BatchTest(Reading):
     def test_columns_messages_and_positions(self):
         s = self.read(*MIXED)
         got = [(b.seqs, b.topics, b.payloads, len(b), b.position.seq, s.position.seq) for b in s.batches()]
-        first, second = ([1, 2], ["a", "a"], [b"one", b"\xff"], 2, 2, 0), (
-            [3, 4, 9],
-            ["ü", "a", "a"],
-            [b""] * 3,
-            3,
-            9,
-            2,
-        )
+        first = [1, 2], ["a", "a"], [b"one", b"\xff"], 2, 2, 0
+        second = [3, 4, 9], ["ü", "a", "a"], [b""] * 3, 3, 9, 2
         self.assertEqual((got, s.position.seq), ([first, second], 9))
         self.assertEqual([m for b in self.read(*MIXED).batches() for m in b], list(self.read(*MIXED)))
 

@@ -568,7 +568,7 @@ class AsyncioTest(Scenarios, unittest.TestCase):
         async def throw(error):
             raise error
 
-        async def task_group():  # it leaves Task.cancelling() raised before Python 3.13
+        async def task_group():
             async with asyncio.TaskGroup() as group:
                 group.create_task(throw(OSError()))
 

@@ -1,6 +1,6 @@
 """Checks that the balances of worker.py are the sums of the payments from pay.py:
 
-    python3 check.py bank.db localhost:7071
+python3 check.py bank.db localhost:7071
 """
 
 import sqlite3

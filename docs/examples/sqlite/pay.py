@@ -1,6 +1,6 @@
 """Publishes payments for worker.py until it is stopped:
 
-    python3 pay.py localhost:7071
+python3 pay.py localhost:7071
 """
 
 import random

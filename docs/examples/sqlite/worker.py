@@ -32,8 +32,7 @@ def handle(m: chorale.Input) -> chorale.Message | None:
             raise RuntimeError(f"another worker has taken over {m.topic}")
         if m.seq > seq:  # otherwise a worker has stored it, and has died before its commit
             db.execute(
-                "INSERT INTO balances VALUES (?, ?) "
-                "ON CONFLICT (account) DO UPDATE SET cents = cents + excluded.cents",
+                "INSERT INTO balances VALUES (?, ?) ON CONFLICT (account) DO UPDATE SET cents = cents + excluded.cents",
                 [m.topic.removeprefix("bank/payments/"), int(m.payload)],
             )
         db.execute("REPLACE INTO handled VALUES (?, ?, ?)", [m.topic, m.lease, max(m.seq, seq)])

@@ -26,11 +26,11 @@ import (
 var driver []byte
 
 // ErrNoPython means that this machine can't run the Python client.
-var ErrNoPython = errors.New("the Python client needs python3, version 3.11 or later")
+var ErrNoPython = errors.New("the Python client needs python3, version 3.15 or later")
 
 // Python is an installation of the Python client.
 type Python struct {
-	Version    string // of the interpreter, such as 3.11.7
+	Version    string // of the interpreter, such as 3.15.1
 	Dir        string // for PYTHONPATH
 	executable string
 	script     string
@@ -39,7 +39,7 @@ type Python struct {
 // identify prints the version and path of a suitable interpreter. The command python3 is often a slow wrapper script.
 const identify = `
 import ssl, sys
-if sys.version_info < (3, 11):
+if sys.version_info < (3, 15):
     sys.exit("found version " + sys.version.split()[0])
 print(sys.version.split()[0], sys.executable)
 `

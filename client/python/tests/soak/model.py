@@ -76,7 +76,7 @@ def fetch(nodes, after):
                 query = f"filter=**&filter=_audit&until=tip&after={after}"
                 connection.request("GET", f"/v1/messages?{query}", headers=headers)
                 events = [json.loads(line) for line in connection.getresponse().read().splitlines()]
-            except (OSError, http.client.HTTPException):
+            except OSError, http.client.HTTPException:
                 continue
             finally:
                 connection.close()
