@@ -25,7 +25,7 @@ jobs:
     timeout-minutes: 45
     container:
       # The stages install packages of Debian 12. The tests create network namespaces, and mount file systems.
-      image: golang:1.26-bookworm
+      image: golang:1.27-bookworm
       options: --privileged --init
     steps:
       - uses: actions/checkout@v6

@@ -3,6 +3,8 @@ package messagefile
 import (
 	"bytes"
 	"encoding/csv"
+	"encoding/json/jsontext"
+	"encoding/json/v2"
 	"errors"
 	"fmt"
 	"io"
@@ -14,9 +16,6 @@ import (
 
 	"chorale/cmd/internal/cli"
 	"chorale/internal/message"
-
-	"github.com/go-json-experiment/json"
-	"github.com/go-json-experiment/json/jsontext"
 )
 
 const (

@@ -4,6 +4,8 @@ import (
 	"bytes"
 	"cmp"
 	"encoding/base64"
+	"encoding/json/jsontext"
+	"encoding/json/v2"
 	"errors"
 	"fmt"
 	"io"
@@ -15,13 +17,10 @@ import (
 	"chorale/internal/message"
 	"chorale/internal/strictjson"
 	"chorale/internal/textfile"
-
-	"github.com/go-json-experiment/json"
-	"github.com/go-json-experiment/json/jsontext"
 )
 
-// The library is encoding/json/v2, for Go versions that lack it. Unlike encoding/json, it refuses what it would have to
-// replace or drop: invalid UTF-8, half of a surrogate pair, and repeated names.
+// Unlike encoding/json, version 2 refuses what it would have to replace or drop: invalid UTF-8, half of a surrogate
+// pair, and repeated names.
 
 // MaxLineBytes limits a message in JSON, where a control character takes six bytes.
 const MaxLineBytes = 7 * message.MaxRecordBytes

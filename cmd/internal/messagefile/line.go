@@ -2,14 +2,13 @@ package messagefile
 
 import (
 	"bytes"
+	"encoding/json/jsontext"
 	"errors"
 	"fmt"
 	"regexp"
 
 	"chorale/client"
 	"chorale/internal/topic"
-
-	"github.com/go-json-experiment/json/jsontext"
 )
 
 // quotedCell matches a cell in which a spreadsheet has doubled the quotes.

@@ -2,13 +2,12 @@ package messagefile
 
 import (
 	"bytes"
+	"encoding/json/jsontext"
 	"errors"
 	"fmt"
 	"io"
 
 	"chorale/internal/message"
-
-	"github.com/go-json-experiment/json/jsontext"
 )
 
 // record builds a JSON object without indentation, and remembers its fields for a Template. A reader reuses it for all

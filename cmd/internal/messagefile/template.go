@@ -2,6 +2,7 @@ package messagefile
 
 import (
 	"bytes"
+	"encoding/json/jsontext"
 	"fmt"
 	"regexp"
 	"slices"
@@ -9,8 +10,6 @@ import (
 
 	"chorale/client"
 	"chorale/internal/topic"
-
-	"github.com/go-json-experiment/json/jsontext"
 )
 
 // Template is a topic name with placeholders for the fields of a record, such as bank/{account}.
