@@ -110,7 +110,7 @@ func TestPackage(t *testing.T) {
 
 	binary := "CHORALE_BINARY=" + procstest.Build(t)
 	must.OK(t, os.WriteFile(filepath.Join(dir, "strict.mts"), must.Get(os.ReadFile("test/strict.mts")), 0o600))
-	args := strings.Fields("--strict --exactOptionalPropertyTypes --skipDefaultLibCheck --target es2022 --module node16")
+	args := strings.Fields("--strict --exactOptionalPropertyTypes --skipDefaultLibCheck --target es2025 --module node20")
 	run(t, dir, nil, tsc, append(args, "--noEmit", "--lib", "esnext,dom", "--noUncheckedIndexedAccess", "strict.mts")...)
 	for i, example := range examples {
 		name := fmt.Sprintf("example%d.mts", i)

@@ -9,10 +9,7 @@ import {CallTimedOut} from "./timeout.js";
 const maxPublishers = 64; // each needs a connection, and a producer in the cluster
 
 /** An append that waits for a publisher. */
-interface Waiter {
-  resolve(publisher: Publisher): void;
-  reject(error: unknown): void;
-}
+type Waiter = PromiseWithResolvers<Publisher>;
 
 /**
  * Lends a publisher to one append at a time. A shared publisher would keep the appends in order, so one that waits for
@@ -59,13 +56,10 @@ export class Appender {
       return new Publisher(this.cluster, {});
     }
 
-    let stopListening: () => void;
-    const lent = new Promise<Publisher>((resolve, reject) => {
-      const waiter = {resolve, reject};
-      this.#waiters.add(waiter);
-      stopListening = onAbort([signal], (reason) => this.#fail(waiter, reason));
-    });
-    return lent.finally(() => stopListening());
+    const waiter = Promise.withResolvers<Publisher>();
+    this.#waiters.add(waiter);
+    const stopListening = onAbort([signal], (reason) => this.#fail(waiter, reason));
+    return waiter.promise.finally(stopListening);
   }
 
   #giveBack(publisher: Publisher): void {

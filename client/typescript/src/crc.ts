@@ -1,4 +1,4 @@
-// Checksums. Browsers have no CRC, and Node.js has CRC-32 only since version 20.15, and no CRC-32C.
+// Checksums. Browsers have no CRC, and Node.js has no CRC-32C.
 
 /**
  * A 32-bit CRC. It takes eight bytes in each step ("slicing-by-8"), because every byte of a stream passes through.

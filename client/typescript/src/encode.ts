@@ -207,7 +207,7 @@ class Output {
     this.length -= maxBytes - written;
 
     // The encoder would silently replace it.
-    if (written > text.length && /\p{Surrogate}/u.test(text)) {
+    if (written > text.length && !text.isWellFormed()) {
       throw new TextError(`a ${name} has a lone surrogate, which UTF-8 can't encode: pass valid text`);
     }
   }

@@ -43,6 +43,6 @@ export function keyLevel(key: Data | null): string {
 
 function bytesOf(key: unknown): Uint8Array {
   if (ArrayBuffer.isView(key)) return new Uint8Array(key.buffer, key.byteOffset, key.byteLength);
-  if (typeof key === "string" && !/\p{Surrogate}/u.test(key)) return encoder.encode(key);
+  if (typeof key === "string" && key.isWellFormed()) return encoder.encode(key);
   throw new InvalidError("the key is invalid: pass a Uint8Array, text without a lone surrogate, or null");
 }

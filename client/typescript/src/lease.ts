@@ -422,5 +422,5 @@ function asDeadLetter(task: Task, error: unknown): Task {
 
 /** Returns a text that nodes accept: short, not empty, and without a lone surrogate. */
 function encodeReason(error: unknown): string {
-  return describe(error).slice(0, 300).replace(/\p{Surrogate}/gu, "\ufffd") || "an error without a message";
+  return describe(error).slice(0, 300).toWellFormed() || "an error without a message";
 }

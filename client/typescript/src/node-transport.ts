@@ -53,9 +53,7 @@ export class NodeTransport implements Transport {
         if (error) return done(error, []);
 
         this.#resolved(node, name, found);
-        const ips = name.ips.map((_, i) => name.ips[(first + i) % name.ips.length]);
-        if (options.all) done(null, ips);
-        else done(null, ips[0].address, ips[0].family); // Node.js 18 tries only one
+        done(null, name.ips.map((_, i) => name.ips[(first + i) % name.ips.length]));
       });
     };
 
@@ -86,6 +84,7 @@ interface HostName {
 }
 
 const agentOptions = {
+  autoSelectFamily: true, // whatever the process's default is: the lookup returns a list of addresses
   keepAlive: true, // an idle connection doesn't keep the process alive
   maxFreeSockets: Infinity, // the next burst of calls needs as many again
   noDelay: true,

@@ -1,6 +1,5 @@
 // The entry point for Node.js.
 
-import {webcrypto} from "node:crypto";
 import {readFileSync} from "node:fs";
 
 import {Client} from "./client.js";
@@ -13,7 +12,6 @@ export * from "./index.js";
 /** Like `dial` in index.ts, but with TLS files, and with defaults from the environment. */
 export function dial(addresses: string | readonly string[], options: Options = {}): Client {
   checkOptions(options);
-  globalThis.crypto ??= webcrypto as Crypto; // Node.js 18 lacks the global
 
   const {env} = process;
   const {tlsCa = env.CHORALE_TLS_CA, tlsCert = env.CHORALE_TLS_CERT, tlsKey = env.CHORALE_TLS_KEY} = options;

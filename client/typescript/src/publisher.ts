@@ -164,10 +164,8 @@ export class Publisher {
       throw new BufferFullError("the publisher's buffer is full: wait for earlier calls, or raise maxBufferedBytes");
     }
 
-    let call!: Call;
-    const settled = new Promise<Outcome[]>((resolve) => {
-      call = {signal, outcomes: new Array(items.length), unsettled: items.length, sent: 0, resolve};
-    });
+    const {promise: settled, resolve} = Promise.withResolvers<Outcome[]>();
+    const call: Call = {signal, outcomes: new Array(items.length), unsettled: items.length, sent: 0, resolve};
     items.forEach((item, index) => {
       if (item instanceof Error) report(call, index, item);
       else this.#enqueue({bytes: item, messages, call, index});

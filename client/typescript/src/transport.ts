@@ -61,11 +61,7 @@ export const fetchTransport: Transport = {
         controller.signal.throwIfAborted();
         return chunk && [chunk];
       },
-      close() {
-        controller.abort();
-        // In Node.js 18, the signal no longer reaches a response once its request was garbage collected.
-        reader?.cancel().catch(() => {});
-      },
+      close: () => controller.abort(),
     };
   },
 

@@ -74,13 +74,10 @@ export function decodeLines(bytes: Uint8Array): Json[] {
 const encoder = new TextEncoder();
 const decoder = new TextDecoder("utf-8", {fatal: true, ignoreBOM: true}); // ignoreBOM keeps a byte order mark
 const lossyDecoder = new TextDecoder();
-const NodeBuffer = (globalThis as Json).Buffer; // in Node.js, it is much faster than atob
 
 /** Returns the bytes of a field, which a node sends either as text or in base64. They share no buffer with others. */
 export function decodeBytes(text = "", base64?: string): Bytes {
-  if (NodeBuffer) return new Uint8Array(base64 ? NodeBuffer.from(base64, "base64") : NodeBuffer.from(text));
-  if (!base64) return encoder.encode(text);
-  return Uint8Array.from(atob(base64), (character) => character.charCodeAt(0));
+  return base64 ? Uint8Array.fromBase64(base64) : encoder.encode(text);
 }
 
 /** Joins chunks. A single chunk isn't copied. */
@@ -184,6 +181,5 @@ export function describe(error: unknown): string {
 
 /** Returns random bytes in hexadecimal. Unlike crypto.randomUUID, it also works on pages without TLS. */
 export function randomId(bytes: number): string {
-  const random = crypto.getRandomValues(new Uint8Array(bytes));
-  return Array.from(random, (byte) => byte.toString(16).padStart(2, "0")).join("");
+  return crypto.getRandomValues(new Uint8Array(bytes)).toHex();
 }

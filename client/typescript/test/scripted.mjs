@@ -219,7 +219,7 @@ testBoth("a wait prefers a node's answer to another node's broken connection", a
 // Stops the client's clock, and returns a function that advances it.
 function stopClock(t) {
   let now = performance.now();
-  Object.defineProperty(performance, "now", {value: () => now, configurable: true}); // read-only in Node.js 18
+  performance.now = () => now;
   t.after(() => delete performance.now);
   return (ms) => now += ms;
 }

@@ -7,7 +7,6 @@ import {mkdtempSync, rmSync} from "node:fs";
 import {tmpdir} from "node:os";
 import {join} from "node:path";
 import {createInterface} from "node:readline";
-import {fileURLToPath} from "node:url";
 
 const [chorale, clusterPort] = process.argv.slice(2);
 
@@ -36,7 +35,7 @@ process.exit();
 
 async function run() {
   console.log(`Starting three nodes in ${directory}. Ctrl-C stops them, and deletes the directory.`);
-  const [status] = await once(start(fileURLToPath(new URL("install.sh", import.meta.url)), [directory]), "exit");
+  const [status] = await once(start(join(import.meta.dirname, "install.sh"), [directory]), "exit");
   if (status !== 0) throw new Error("Can't build the client. It needs npm, and access to npm's registry.");
 
   const nodes = await startCluster();

@@ -3,7 +3,6 @@
 
 import {readdirSync, readFileSync} from "node:fs";
 import {createServer} from "node:http";
-import {createRequire} from "node:module";
 import {dirname, extname, join} from "node:path";
 import {text as readText} from "node:stream/consumers";
 import {fileURLToPath} from "node:url";
@@ -130,8 +129,8 @@ function addFiles(prefix, folder) {
     if (type) files.set(prefix + name.replace("index.html", ""), {type, content: readFileSync(join(folder, name))});
   }
 }
-addFiles("/", fileURLToPath(new URL("public", import.meta.url)));
-addFiles("/chorale/", dirname(createRequire(import.meta.url).resolve("chorale")));
+addFiles("/", join(import.meta.dirname, "public"));
+addFiles("/chorale/", dirname(fileURLToPath(import.meta.resolve("chorale"))));
 
 const origins = nodes.map((node) => new URL(node).origin).join(" ");
 const policy = `default-src 'self'; connect-src 'self' ${origins}; frame-ancestors 'none'`;
