@@ -45,8 +45,9 @@ type browser struct {
 func startBrowser(t testing.TB, site string, others ...string) *browser {
 	path, err := exec.LookPath("chromium")
 	must.OK(t, err)
-	l := launcher.New().Bin(path).Leakless(false).NoSandbox(true).UserDataDir(t.TempDir()).Set(
-		"ignore-certificate-errors").
+	isRoot := os.Geteuid() == 0 // Chromium refuses to start as root with its sandbox
+	l := launcher.New().Bin(path).Leakless(false).NoSandbox(isRoot).UserDataDir(t.TempDir()).
+		Set("ignore-certificate-errors").
 		Set("no-proxy-server").Set("host-resolver-rules", "MAP * ~NOTFOUND, EXCLUDE 127.0.0.1, EXCLUDE localhost").
 		Set("hide-scrollbars")
 	control, err := l.Launch()
