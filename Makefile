@@ -35,8 +35,8 @@ demo: build ## start three nodes, publish, kill the leader, let 1,000 clients re
 	@$(GO) build -ldflags '-s -w' -o bin/demo ./cmd/demo && exec bin/demo
 
 chat: build ## start the example chat, with three nodes (needs node, npm); PORT=3000 CLUSTER_PORT=7170
-	@command -v node >/dev/null || { echo 'node is not installed: install Node.js 18 or later (package nodejs)'; exit 1; }
-	@command -v npm >/dev/null || { echo 'npm is not installed: install the package npm'; exit 1; }
+	@command -v node >/dev/null || { echo 'node is not installed: install Node.js 26 or later'; exit 1; }
+	@command -v npm >/dev/null || { echo 'npm is not installed: it comes with Node.js 26 or later'; exit 1; }
 	@exec node docs/examples/chat/demo.mjs bin/chorale $(or $(CLUSTER_PORT),7170)
 
 image: build ## build the container image chorale:dev (needs docker)
@@ -89,8 +89,6 @@ java       = --version && client/java/format.sh $(1) $$(git ls-files '*.java')
 
 lint: check-format vet ## run check-format and vet
 
-# Debian's eslint needs this path if Node.js comes from elsewhere.
-check-format: export NODE_PATH := /usr/share/nodejs
 check-format: ## check the format of Go, Python, JavaScript, TypeScript and Java in seconds (skips what isn't installed)
 	@unformatted=$$(gofmt -l $$(git ls-files '*.go')); \
 	  if [ -n "$$unformatted" ]; then echo 'run make format, because gofmt would change:'; echo "$$unformatted"; exit 1; fi
@@ -99,7 +97,6 @@ check-format: ## check the format of Go, Python, JavaScript, TypeScript and Java
 	$(call with,python3,$(call python,ruff check --no-cache $(NEW_PYTHON)))
 	$(call with,python3,$(call python,mypy --strict --follow-imports silent --cache-dir bin/mypy $(NEW_SOURCE)))
 	$(call with,clang-format-14,--dry-run --Werror $(JAVASCRIPT))
-	$(call with,eslint,--format unix --no-ignore $(JAVASCRIPT))
 	$(call with,npm,$(call typescript,--check))
 	$(call with,mvn,$(call java,--check))
 	$(TEST) ./internal/tidy

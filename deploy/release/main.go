@@ -46,7 +46,7 @@ var allArtifacts = []artifact{
 	{name: "notices", perTarget: notices},
 	{name: "wheel", once: wheel, tools: []tool{{"python3", "in Debian: python3-venv"}}},
 	{name: "server-wheel", perTarget: serverWheel, tools: []tool{{"python3", "in Debian: python3-venv"}}},
-	{name: "npm", once: npmArchive, tools: []tool{{"node", "in Debian: nodejs"}, {"npm", "in Debian: npm"}}},
+	{name: "npm", once: npmArchive, tools: []tool{{"node", "Node.js 26 or later"}, {"npm", "part of Node.js"}}},
 	{name: "jar", once: jar, tools: []tool{{"javac", "JDK 25 or later"}, {"mvn", "Maven 3.10 or later"}}},
 	{name: "pom", once: pom},
 	{name: "sources-jar", once: sourcesJar},

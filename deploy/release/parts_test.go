@@ -93,7 +93,7 @@ func TestUnfinishedPages(t *testing.T) {
 func TestMissingTools(t *testing.T) {
 	t.Setenv("PATH", t.TempDir())
 	err := build(nil, t.TempDir(), allTargets, allArtifacts)
-	wantError(t, err, "npm needs npm (in Debian: npm)")
+	wantError(t, err, "npm needs npm (part of Node.js)")
 	wantError(t, err, "jar needs mvn")
 	wantError(t, err, ",notices,pom,")
 }
