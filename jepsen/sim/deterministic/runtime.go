@@ -53,24 +53,29 @@ func (e Edit) Apply(text string) (string, error) {
 // noCheaprand hides the runtime's random numbers from the rest of a function.
 const noCheaprand = "\tcheaprand := func() uint32 { return 0 }\n"
 
-const mapTables = "../internal/runtime/maps/table.go"
+// The files that implement maps.
+const (
+	mapSeeds  = "../internal/runtime/maps/runtime_alg.go"
+	mapHashes = "../internal/runtime/maps/runtime_hash64.go"
+	mapTables = "../internal/runtime/maps/table.go"
+)
 
 // fixes are the edits that make the runtime deterministic. The paths are relative to the directory of package runtime.
 var fixes = []Edit{
 	{"synctest.go", "func synctestRun(f func()) {\n", "func synctestRun(f func()) {\n\tfixRand()\n"},
 	{"select.go", "cheaprandn(uint32(norder + 1))", "bubbleRandn(uint32(norder + 1))"},
 	{"time.go", "t.rand = cheaprand()", "t.rand = bubbleRand()"},
-	{"alg.go", "hashkey[i] = uintptr(bootstrapRand())", "hashkey[i] = uintptr(uint64(i+1) * 0x9e3779b97f4a7c15)"},
+	{mapSeeds, "hashkey[i] = uintptr(bootstrapRand())", "hashkey[i] = uintptr(uint64(i+1) * 0x9e3779b97f4a7c15)"},
 	// Addresses differ from run to run, so they must not decide the order of a map. All keys that point into the heap
 	// get the same hash, which needs the hash functions that are written in Go. Such keys can't be spread over several
 	// tables, so tables become as large as they can be.
-	{"alg.go", `if (GOARCH == "386" || GOARCH == "amd64") &&`, "if false &&"},
-	{"alg.go", `if GOARCH == "arm64" && cpu.ARM64.HasAES {`, "if false {"},
-	{"hash64.go", "\treturn mix(m5^8,", `	if a>>32 == fixedRand.heap {
+	{mapSeeds, "\t// Install AES hash algorithms", "\treturn\n\t// Install AES hash algorithms"},
+	{mapHashes, "\treturn mix(m5^8,", `	if a>>32 == Heap {
 		a = 0
 	}
 	return mix(m5^8,`},
-	{"alg.go", "func alginit() {\n", "func alginit() {\n\tfixedRand.heap = mheap_.arenaHints.addr >> 32\n"},
+	{mapHashes, "", "\n// Heap is the upper half of the heap's addresses.\nvar Heap uintptr\n"},
+	{"proc.go", "\tmaps.AlgInit()", "\tmaps.Heap = mheap_.arenaHints.addr >> 32\n\tmaps.AlgInit()"},
 	{mapTables, "const maxTableCapacity = 1024", "const maxTableCapacity = 8192"},
 	{mapTables, "\tlocalDepth++\n", `	if localDepth++; localDepth > 16 {
 		fatal("the deterministic runtime allows at most 7,168 pointers as the keys of one map")
@@ -117,7 +122,6 @@ var fixedRand fixedRandState
 type fixedRandState struct {
 	on    bool
 	state uint64
-	heap  uintptr // the upper half of the heap's addresses
 }
 
 //go:nosplit
