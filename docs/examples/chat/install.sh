@@ -13,5 +13,6 @@ cd "$target"
 build=$(mktemp -d "$PWD/build.XXXXXX")
 trap 'rm -rf "$build"' EXIT
 (cd "$chat/../../../client/typescript" && cp -R .npmrc ./*.json README.md src "$build")
+export NODE_DISABLE_COMPILE_CACHE=1 # npm would leave this cache in the temporary directory
 archive=$(npm pack --silent --foreground-scripts=false "$build")
 npm install --prefix . --ignore-scripts --no-audit --no-fund "./$archive"
