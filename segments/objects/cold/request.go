@@ -283,7 +283,7 @@ func (c *Client) unreadable(f *Failure) error {
 	if f == nil {
 		return nil
 	}
-	return fmt.Errorf("%s has been unreadable %w", c, f)
+	return fmt.Errorf("%s has been unreadable %w", c, *f)
 }
 
 // checkDown returns an error while the store is down. key is the object that the caller wants to read.
