@@ -26,9 +26,9 @@ needs() {
 tool() {
   case $1 in
     actionlint) package=github.com/rhysd/actionlint/cmd/actionlint@v1.7.12 ;;
-    grpcurl) package=github.com/fullstorydev/grpcurl/cmd/grpcurl@v1.9.3 ;;
-    helm) package=helm.sh/helm/v4/cmd/helm@v4.3.2 ;;
-    versitygw) package=github.com/versity/versitygw/cmd/versitygw@v1.8.0 ;;
+    grpcurl) package=github.com/fullstorydev/grpcurl/cmd/grpcurl@v1.9.4 ;;
+    helm) package=helm.sh/helm/v4/cmd/helm@v4.3.3 ;;
+    versitygw) package=github.com/versity/versitygw/cmd/versitygw@v1.12.0 ;;
   esac
   [ -x "$bin/tools/$1" ] || GOBIN=$bin/tools $GO install -ldflags '-s -w' "$package" || true
   needs "$bin/tools/$1"
