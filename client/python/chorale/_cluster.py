@@ -158,6 +158,7 @@ class Cluster:
     def close(self) -> None:
         self.scope.close()
         self._idle.clear()
+        self._background = Background()  # paused steps would keep their socket
         self.silence.close()
 
     def waits(self, error: errors.Error, since: float) -> None:

@@ -119,6 +119,11 @@ class Queue:
         self.has_overflowed = False  # it has dropped a call that it should have kept
         self._leader = _nobody()  # or an earlier one, whose successors end with the leader
         self._work: Steps[None] | None = None
+        cluster.scope.close_with(self)
+
+    def close(self) -> None:
+        """Drop the work, because it keeps its socket while nobody leads. A leader begins it again, and then fails."""
+        self._work = None
 
     def enter(self, call: Call) -> None:
         call.process = self._process
@@ -179,8 +184,8 @@ class Queue:
 
     def _lead(self, call: Call, work: Callable[[Queue], Steps[None]]) -> Steps[None]:
         while call.result is None:
-            self._work = self._work or work(self)
-            if (step := next(self._work, None)) is None:  # an exception from a signal handler ends it, too
+            steps = self._work = self._work or work(self)
+            if (step := next(steps, None)) is None:  # an exception from a signal handler ends it, too
                 self._work = None
             elif not (yield from _pass_on(step, call)):
                 return

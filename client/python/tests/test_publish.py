@@ -18,7 +18,7 @@ from unittest import mock
 
 import chorale
 import chorale.aio
-from chorale import Ack, Message, Unchanged, _encode
+from chorale import Ack, Message, Unchanged, _encode, _loop
 
 from .test_core import PATIENT, SILENCE, Script, answer, error, refused, stored, stream
 
@@ -342,6 +342,33 @@ class SharingTest(unittest.TestCase):
             script.client.append("a", 0, "")
         own, *others = script.sent("Producer")
         self.assertEqual((len(set(others)), own in others), (1, False))
+
+    def test_close_frees_the_sockets_of_paused_work(self):
+        async def canceled_publish(client, held):
+            [task] = await behind(held, client.publish("t/a", ""))
+            task.cancel()
+            await asyncio.wait([task])
+
+        async def background_probe(client, _):
+            cluster = client._cluster
+            cluster._background.start(cluster.probe(cluster.nodes.all[0]), grace=0)
+            while not cluster.scope.sockets():
+                await _loop.run(cluster._background.advance())
+
+        async def main(pause):
+            held = Held(stored(1))
+            self.addCleanup(held.released.set)
+            client = Script(self, [held]).aio
+            await pause(client, held)
+            self.assertTrue(client._cluster.scope.sockets())
+            await client.close()
+            return client
+
+        for pause in canceled_publish, background_probe:
+            with self.subTest(pause.__name__):
+                client = asyncio.run(main(pause))
+                gc.collect()
+                self.assertEqual(client._cluster.scope.sockets(), [])
 
     def test_dropped_client_needs_no_collection(self):
         self.addCleanup(gc.enable)
