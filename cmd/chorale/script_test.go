@@ -103,14 +103,17 @@ func TestScripts(t *testing.T) {
 			return nil
 		},
 		Condition: func(name string) (bool, error) {
-			if name != "mounts" {
-				return false, fmt.Errorf("unknown condition %q", name)
+			switch name {
+			case "python":
+				return installed.CheckPython() == nil, nil
+			case "mounts":
+				unmount, err := mountDisk(t.TempDir(), "1m")
+				if err == nil {
+					unmount()
+				}
+				return err == nil, nil
 			}
-			unmount, err := mountDisk(t.TempDir(), "1m")
-			if err == nil {
-				unmount()
-			}
-			return err == nil, nil
+			return false, fmt.Errorf("unknown condition %q", name)
 		},
 		Cmds: commands,
 	})
@@ -139,6 +142,7 @@ func TestScriptPrograms(t *testing.T) {
 	for name := range programs {
 		t.Run(name, func(t *testing.T) { installed.Program(t, name) })
 	}
+	t.Run("python", func(t *testing.T) { installed.Python(t) })
 }
 
 // chooser is a script that runs nodes in the test binary, and other commands in the plain one.

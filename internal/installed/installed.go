@@ -33,14 +33,15 @@ func Program(t testing.TB, name string) string {
 	return path
 }
 
-var checkPython = sync.OnceValue(func() error {
+// CheckPython returns an error unless python3 can run the Python client and its examples.
+var CheckPython = sync.OnceValue(func() error {
 	return exec.Command("python3", "-c", "import sqlite3, ssl, sys; sys.exit(sys.version_info < (3, 15))").Run()
 })
 
 // Python requires a python3 that can run the Python client and its examples.
 func Python(t testing.TB) {
 	t.Helper()
-	Require(t, "python3, version 3.15 or later", checkPython())
+	Require(t, "python3, version 3.15 or later", CheckPython())
 }
 
 var findPythonTools = sync.OnceValues(func() (string, error) {
