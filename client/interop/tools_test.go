@@ -40,7 +40,8 @@ var tools = map[string]string{
 		-H 'Accept: text/event-stream' -H "Last-Event-ID: $AFTER" "https://$HTTP/v1/messages?filter=t/**"`,
 	"grpcurl": `grpcurl -cacert $CHORALE_TLS_CA -H "authorization: Bearer $CHORALE_TOKEN" \
 		-d '{"filters":["t/**"],"after_seq":'$AFTER'}' $API chorale.v1.Messages/Read`,
-	"chromium": `chromium --headless --no-sandbox --enable-logging=stderr --remote-debugging-port=0 --user-data-dir=$PROFILE \
+	"chromium": `chromium --headless $([ $(id -u) != 0 ] || echo --no-sandbox) \
+		--enable-logging=stderr --remote-debugging-port=0 --user-data-dir=$PROFILE \
 		--no-proxy-server --host-resolver-rules='MAP * ~NOTFOUND, EXCLUDE 127.0.0.1' --disable-background-networking \
 		--ignore-certificate-errors-spki-list=$KEYS "$PAGE/#$CHORALE_TOKEN"`,
 }

@@ -66,6 +66,7 @@ func record(t *testing.T) string {
 
 // ageKey is the command "agekey SECRET PUBLIC". It writes a new pair of keys to these files.
 func ageKey(ts *testscript.TestScript, _ bool, args []string) {
+	//lint:ignore SA1019 Users have such keys.
 	key, err := age.GenerateX25519Identity()
 	ts.Check(err)
 	ts.Check(os.WriteFile(ts.MkAbs(args[0]), []byte(key.String()+"\n"), 0o600))

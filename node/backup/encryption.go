@@ -56,6 +56,7 @@ func ParseRecipient(text string) (age.Recipient, error) {
 	if strings.HasPrefix(strings.ToUpper(text), "AGE-SECRET-KEY-") {
 		return nil, errors.New("this is a secret key: give its public key, which age-keygen -y prints")
 	}
+	//lint:ignore SA1019 Users have X25519 keys. This function takes those, and post-quantum ones too.
 	list, err := age.ParseRecipients(strings.NewReader(text))
 	if err != nil || len(list) != 1 {
 		return nil, errors.New("want a complete public key from age-keygen, which begins with age1: " +

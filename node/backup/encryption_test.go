@@ -21,6 +21,7 @@ import (
 )
 
 func newKey(t *testing.T) *age.X25519Identity {
+	//lint:ignore SA1019 Users have such keys.
 	key, err := age.GenerateX25519Identity()
 	if err != nil {
 		t.Fatal(err)
