@@ -80,7 +80,7 @@ func (b *bank) pay(count int) {
 // query runs a statement, and returns the second column of its rows by the first.
 func (b *bank) query(statement string) (rows map[string]int) {
 	const script = `import json, sqlite3, sys
-print(json.dumps(dict(sqlite3.connect(sys.argv[1], 300, isolation_level=None).execute(sys.argv[2]))))`
+print(json.dumps(dict(sqlite3.connect(sys.argv[1], timeout=300, isolation_level=None).execute(sys.argv[2]))))`
 	out, err := exec.CommandContext(b.ctx, "python3", "-c", script, b.file, statement).CombinedOutput()
 	if err != nil || json.Unmarshal(out, &rows) != nil {
 		b.t.Fatalf("%s: %v: %s", statement, err, out)
