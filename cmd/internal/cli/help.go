@@ -68,7 +68,7 @@ func FlagHelp(cmd *cobra.Command, sections ...string) string {
 		flags.SortFlags = true
 		cmd.LocalFlags().VisitAll(func(f *pflag.Flag) {
 			if sectionOf(f) == title {
-				flags.AddFlag(f)
+				flags.AddFlag(forHelp(*f))
 			}
 		})
 		if flags.HasAvailableFlags() {
@@ -76,6 +76,14 @@ func FlagHelp(cmd *cobra.Command, sections ...string) string {
 		}
 	}
 	return strings.Join(parts, "\n\n")
+}
+
+// forHelp hides that a flag is a switch. pflag would add "[=true|false]" to its name, and so widen all lines.
+func forHelp(f pflag.Flag) *pflag.Flag {
+	if f.Value.Type() == "bool" {
+		f.Value = struct{ pflag.Value }{f.Value}
+	}
+	return &f
 }
 
 // prepareHelp changes cobra's help for root and its subcommands.
