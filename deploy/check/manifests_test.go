@@ -225,8 +225,8 @@ func TestBackupGenerations(t *testing.T) {
 // TestBackupsAreChecked checks that a scheduled Job reads each generation, with or without a secret key.
 func TestBackupsAreChecked(t *testing.T) {
 	for values, argument := range map[string]string{
-		"backup.to=s3://b":                                                     "verify",
-		"backup.to=s3://b,backup.recipients={age1x}":                           "--repair",
+		"backup.to=s3://b":                           "verify",
+		"backup.to=s3://b,backup.recipients={age1x}": "--repair",
 		"backup.to=s3://b,backup.identitySecret=key,backup.recipients={age1x}": "verify",
 	} {
 		checks := 0
