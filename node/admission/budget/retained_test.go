@@ -110,7 +110,8 @@ func TestFiltersChargeTheirTrie(t *testing.T) {
 // no token, and its window is 0, so its requests stay open.
 func TestHeadsChargeWhatTheyHold(t *testing.T) {
 	const streams = 50
-	names := strings.Join(numbered(10_000, func(i int) string { return fmt.Sprint(i) }), ",")
+	// net/http itself refuses thousands of short names.
+	names := strings.Join(numbered(400, func(i int) string { return fmt.Sprintf("%0100d", i) }), ",")
 
 	for _, large := range []hpack.HeaderField{
 		{Name: ":method", Value: padding},
