@@ -199,7 +199,8 @@ func TestUnchangedLikeModel(t *testing.T) {
 		})
 	})
 
-	if !seen[Stored] || !seen[Changed] || !seen[TooOld] {
+	// The few cases of -short can miss an outcome.
+	if !testing.Short() && (!seen[Stored] || !seen[Changed] || !seen[TooOld]) {
 		t.Errorf("the test has only reached %v", seen)
 	}
 }

@@ -106,9 +106,10 @@ func TestLoadsReleaseTheirMemory(t *testing.T) {
 		for range requests {
 			loadAll(stream, slices.Repeat([]*api.TopicLoad{load}, api.MaxLoads)...)
 		}
-		if more := r.budget.Status().ChargedBytes - before; more > requests*api.MaxLoads*leastLeak/2 {
-			t.Errorf("the loads of %s have left %d bytes in the budget", name, more)
-		}
+		// A load releases its memory after it has sent its answer.
+		must.Eventually(t, "the loads of "+name+" release their memory", func() bool {
+			return r.budget.Status().ChargedBytes-before <= requests*api.MaxLoads*leastLeak/2
+		})
 	}
 }
 
