@@ -120,7 +120,7 @@ func (g *group) due(in history.Message) bool {
 	}
 
 	if !model.Match(w.Inputs, in.Topic) {
-		// After a seek, filters that the group doesn't have at the moment begin anew.
+		// After a seek, filters that the group has never read can begin at its position.
 		if len(g.Seeks) > 0 {
 			return false
 		}

@@ -234,6 +234,7 @@ func (gs *Groups) Seek(
 		p, err := start(g)
 		p = g.startAt(p, gs.o.Uptime())
 		g.Missed = gs.missed(old, slots, 0, p.Seq)
+		g.keepAfterSeek(old.Watermarks, p.Seq)
 		if g.Next != nil {
 			g.useWatermark(*g.Next, p.Seq, gs.o.Uptime())
 		}

@@ -168,6 +168,33 @@ func TestOutputsOfCoveredInputs(t *testing.T) {
 	})
 }
 
+// TestSeekKeepsDroppedFilters rolls back a version that has handled refunds up to seq 9, and deploys it again after a
+// seek. The refunds must not begin anew, but a seek to an earlier seq repeats them too.
+func TestSeekKeepsDroppedFilters(t *testing.T) {
+	v1, v2 := Layout{Filters: filters, Slots: 1}, Layout{Filters: []string{"orders/**", "refunds/**"}, Slots: 1}
+	for to, want := range map[uint64]string{20: "0:Leased@9", 7: "0:Leased@7"} {
+		inCluster(t, 1, func(c *cluster) {
+			c.end.Store(9)
+			first := c.joinWith(c.leader, Join{ID: "first", Layout: v1})
+			first.expect(moment, "0:Leased@0")
+			_, err := first.commit(c.leader, 0, 0, 9, false)
+			c.must(err)
+			first.hangUp(true)
+			for _, layout := range []Layout{v2, v1} {
+				member := c.joinWith(c.leader, Join{ID: "a", Layout: layout})
+				member.expect(time.Second, "0:Leased@9")
+				member.hangUp(true)
+			}
+
+			c.end.Store(30)
+			start := func(Group) (verify.Position, error) { return verify.Position{Seq: to}, nil }
+			c.must(c.leader.Seek(c.t.Context(), c.write, anybody, name, nil, start, nil))
+
+			c.joinWith(c.leader, Join{ID: "next", Layout: v2}).expect(time.Second, want)
+		})
+	}
+}
+
 func TestSeekIdlesNoMember(t *testing.T) {
 	first := func(Group) (verify.Position, error) { return verify.Position{}, nil }
 	inCluster(t, 1, func(c *cluster) {

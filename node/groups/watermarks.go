@@ -147,16 +147,41 @@ func (g *Group) dropWatermarks(current Watermark, now time.Duration) {
 		return
 	}
 
-	dropped := func(filter string) bool {
-		return !slices.ContainsFunc(g.Filters, func(own string) bool { return topic.Covers(own, filter) })
-	}
 	g.Watermarks = slices.DeleteFunc(g.Watermarks, func(w Watermark) bool {
-		return w.isStart() || (former(w) && !slices.ContainsFunc(w.Layout.Filters, dropped))
+		return w.isStart() || (former(w) && !g.hasDropped(w))
 	})
 
 	recent := func(w Watermark) bool { return former(w) && now-w.Used < keepDropped }
 	if len(g.Watermarks) >= maxWatermarks || !slices.ContainsFunc(g.Watermarks, recent) {
 		g.Watermarks = []Watermark{current}
+	}
+}
+
+// hasDropped reports whether a watermark has topics that the group no longer reads.
+func (g Group) hasDropped(w Watermark) bool {
+	return slices.ContainsFunc(w.Layout.Filters, func(filter string) bool {
+		return !slices.ContainsFunc(g.Filters, func(own string) bool { return topic.Covers(own, filter) })
+	})
+}
+
+// keepAfterSeek appends those earlier watermarks that have dropped topics, so that a filter that is added again doesn't
+// repeat all its messages. They end at seq, where the seek has put the slots, or they would hide messages from those.
+func (g *Group) keepAfterSeek(earlier []Watermark, seq uint64) {
+	for _, w := range earlier {
+		if unused := slices.Max(w.Seqs) == 0; unused || !g.hasDropped(w) {
+			continue
+		}
+
+		kept := Watermark{Layout: w.Layout, Since: min(w.Since, seq), Used: w.Used}
+		for _, reached := range w.Seqs {
+			kept.Seqs = append(kept.Seqs, min(reached, seq))
+		}
+		for _, u := range w.Unverified {
+			if u.Last = min(u.Last, seq); u.After < u.Last {
+				kept.Unverified = append(kept.Unverified, u)
+			}
+		}
+		g.Watermarks = append(g.Watermarks, kept)
 	}
 }
 
