@@ -5,9 +5,9 @@ import (
 	"errors"
 	"io"
 	"strings"
-	"sync"
 
 	"chorale/api"
+	"chorale/internal/disk"
 	"chorale/node/monitor"
 )
 
@@ -35,7 +35,7 @@ func (c *ManyLoads) Serve(ctx context.Context, s *Caller, receive, send func(any
 		if err := s.call.ChargeMemory(loadStreamBytes); err != nil {
 			return err
 		}
-		stream := &loadStream{caller: s, receive: receive, send: send, prepaidCalls: 1}
+		stream := &loadStream{caller: s, receive: receive, send: send, answering: disk.NewIOLock(), prepaidCalls: 1}
 
 		// Receiving blocks until the call has ended. So another goroutine does all the work, and this one only ends the call.
 		ended := make(chan error, 1)
@@ -61,7 +61,7 @@ type loadStream struct {
 	caller        *Caller
 	receive, send func(any) error
 
-	answering    sync.Mutex // is held from a request until its response, and guards the other fields
+	answering    disk.IOLock // is held from a request until its response, and guards the other fields
 	closed       bool
 	prepaidCalls int // Authenticate has counted the stream as a call, which stands for its first load
 }
