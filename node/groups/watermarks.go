@@ -177,7 +177,8 @@ func (g *Group) keepAfterSeek(earlier []Watermark, seq uint64) {
 			kept.Seqs = append(kept.Seqs, min(reached, seq))
 		}
 		for _, u := range w.Unverified {
-			if u.Last = min(u.Last, seq); u.After < u.Last {
+			u.Last = min(u.Last, seq)
+			if u.After < u.Last {
 				kept.Unverified = append(kept.Unverified, u)
 			}
 		}
