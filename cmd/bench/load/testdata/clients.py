@@ -39,7 +39,7 @@ def recover(root: str, payloads: list[bytes], count: int) -> None:
     for m in client.subscribe(f"{root}/**", until_tip=True):
         if m.topic != f"{root}/{i % TOPICS}" or m.payload != payloads[i % len(payloads)]:
             raise ValueError(f"message {i} is wrong")
-        if root == "headers" and m.headers["id"] != str(i):
+        if root == "headers" and m.headers["id"] != b"%d" % i:
             raise ValueError(f"the header of message {i} is wrong")
         i += 1
     if i != count:
