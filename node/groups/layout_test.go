@@ -195,6 +195,20 @@ func TestSeekKeepsDroppedFilters(t *testing.T) {
 	}
 }
 
+// TestSeekKeepsUnverifiedRanges checks that a seek hides no gap of a dropped filter before its position.
+func TestSeekKeepsUnverifiedRanges(t *testing.T) {
+	g := Group{Filters: []string{"a/**"}}
+	g.keepAfterSeek([]Watermark{{
+		Layout: Layout{Filters: []string{"b/**"}, Slots: 1}, Seqs: []uint64{50},
+		Unverified: []UnverifiedRange{{Filter: "b/**", After: 10, Last: 30}, {Filter: "b/**", After: 20, Last: 40}},
+	}}, 20)
+
+	want := []UnverifiedRange{{Filter: "b/**", After: 10, Last: 20}}
+	if got := g.Watermarks[0].Unverified; !slices.Equal(got, want) {
+		t.Errorf("got %v, want %v", got, want)
+	}
+}
+
 func TestSeekIdlesNoMember(t *testing.T) {
 	first := func(Group) (verify.Position, error) { return verify.Position{}, nil }
 	inCluster(t, 1, func(c *cluster) {
