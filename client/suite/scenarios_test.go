@@ -332,7 +332,7 @@ func users(s *scene) {
 
 // certificates renews the files of a client certificate. The client continues after the old one has expired.
 func certificates(s *scene) {
-	const lifetime = 6 * time.Second
+	const lifetime = 15 * time.Second
 	s.admin(func(c *client.Client) error {
 		rights := admin.Rights{Admin: []string{s.all()}}
 		_, err := admin.New(c).CreateToken(s.ctx, s.root, admin.TokenOptions{Rights: rights, Certificate: true})
@@ -353,7 +353,7 @@ func certificates(s *scene) {
 	expiry := time.Now().Add(lifetime)
 	renew := sync.OnceValue(func() error { return issue(time.Hour) })
 	// A slow machine may not get to the renewal below in time.
-	defer time.AfterFunc(lifetime-2*time.Second, func() { renew() }).Stop()
+	defer time.AfterFunc(lifetime-10*time.Second, func() { renew() }).Stop()
 	s.token = ""
 	s.tls.Cert = dir.Files("client").Cert
 	s.tls.Key = dir.Files("client").Key
