@@ -24,17 +24,24 @@ func TestLeaderFailsDuringTransfer(t *testing.T) {
 	}
 }
 
+// checkTransferDrill repeats a drill that has missed its step, which depends on the order of goroutines. The findings
+// of each attempt count.
 func checkTransferDrill(t *testing.T, d *transferDrill) {
-	leftByRaft(func() {
-		synctest.Test(t, func(t *testing.T) {
-			c := newCluster(Options{Seed: 1})
-			if !d.run(c) {
-				t.Error("the transfer doesn't reach that step")
-			}
-			for _, f := range c.findings {
-				t.Error(f)
-			}
-			time.Sleep(2 * hangAfterExit)
+	reached := false
+	for seed := uint64(1); seed <= 3 && !reached; seed++ {
+		attempt := transferDrill{kind: d.kind, fault: d.fault, step: d.step}
+		leftByRaft(func() {
+			synctest.Test(t, func(t *testing.T) {
+				c := newCluster(Options{Seed: seed})
+				reached = attempt.run(c)
+				for _, f := range c.findings {
+					t.Error(f)
+				}
+				time.Sleep(2 * hangAfterExit)
+			})
 		})
-	})
+	}
+	if !reached {
+		t.Error("the transfer doesn't reach that step")
+	}
 }
