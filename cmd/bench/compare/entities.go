@@ -7,7 +7,6 @@ import (
 	"iter"
 	"math/rand/v2"
 	"strconv"
-	"strings"
 	"sync/atomic"
 	"time"
 
@@ -165,7 +164,7 @@ func (s *shop) measureAll(ctx context.Context) error {
 
 // measure repeats an operation on random orders. Each worker has its own orders, so a conflict is a failure.
 func (s *shop) measure(ctx context.Context, label string, workers int, do func(context.Context, int) error) error {
-	if !strings.Contains(label, s.only) {
+	if !s.wants(label) {
 		return nil
 	}
 

@@ -30,12 +30,12 @@ var parts = []part{
 		small: "-messages 1400000 -week 1200000 -pace 50000",
 	},
 	{
-		name: "burst", takes: time.Minute, table: publishTable,
+		name: "burst", takes: 2 * time.Minute, table: publishTable,
 		args:  "-scenarios publish -systems chorale,js-fsync,js-batch -warm-up 300 -for 3s -rounds 1",
 		small: "-for 300ms -warm-up 5",
 	},
 	{
-		name: "lasting", takes: 15 * time.Minute, table: publishTable,
+		name: "lasting", takes: 25 * time.Minute, table: publishTable,
 		args:  "-scenarios publish -systems chorale,js-fsync,js-batch -warm-up 0 -for 45s -rounds 3",
 		small: "-for 600ms",
 	},
@@ -206,15 +206,13 @@ func crowdTable(r *record) string {
 	return t.String() + "\n\n![A bar chart of the times in the table above.](../img/crowd.svg)"
 }
 
-var publishSizes = []struct{ title, label string }{{"128 B", "publish 128 B: "}, {"1 KiB", "publish 1024 B: "}}
-
 func publishTable(r *record) string {
 	t := newSystemsTable(r, "", choraleColumn, syncedColumn, batchColumn)
-	for _, size := range publishSizes {
-		t.row(size.title+": messages per second", size.label+"messages/s", higherWins(rounded))
-		t.row(size.title+": bytes that a node writes per byte of payload", size.label+"bytes per payload byte",
-			lowerWins(rounded))
-		t.row(size.title+": memory of the largest node", size.label+"memory of a node, MiB", lowerWins(mebibytes))
+	for _, load := range publishLoads {
+		title, label := load.title+": ", load.label+": "
+		t.row(title+"messages per second", label+"messages/s", higherWins(rounded))
+		t.row(title+"bytes that a node writes per byte of payload", label+"bytes per payload byte", lowerWins(rounded))
+		t.row(title+"peak memory of the largest node", label+"peak memory of a node, MiB", lowerWins(mebibytes))
 	}
 	return t.String()
 }
