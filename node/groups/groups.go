@@ -234,6 +234,12 @@ func (gs *Groups) Seek(
 		p, err := start(g)
 		p = g.startAt(p, gs.o.Uptime())
 		g.Missed = gs.missed(old, slots, 0, p.Seq)
+
+		// If this seek removes a filter, only the slots know its position, so the old layout needs a watermark too.
+		// Dropping the needless ones keeps a series of such seeks from filling the group's register.
+		if !next.equal(old.layout()) {
+			old.dropWatermarks(old.raiseWatermark(slots, gs.o.Uptime()), gs.o.Uptime())
+		}
 		g.keepAfterSeek(old.Watermarks, p.Seq)
 		if g.Next != nil {
 			g.useWatermark(*g.Next, p.Seq, gs.o.Uptime())

@@ -195,6 +195,51 @@ func TestSeekKeepsDroppedFilters(t *testing.T) {
 	}
 }
 
+// TestSeekKeepsFiltersThatItDrops removes the refunds with the seek itself, after they were handled up to seq 9.
+func TestSeekKeepsFiltersThatItDrops(t *testing.T) {
+	both := Layout{Filters: []string{"orders/**", "refunds/**"}, Slots: 1}
+	for to, want := range map[uint64]string{20: "0:Leased@9", 7: "0:Leased@7"} {
+		inCluster(t, 1, func(c *cluster) {
+			c.end.Store(9)
+			first := c.joinWith(c.leader, Join{ID: "first", Layout: Layout{Filters: filters, Slots: 1}})
+			first.expect(moment, "0:Leased@0")
+			_, err := first.commit(c.leader, 0, 0, 9, false)
+			c.must(err)
+			first.hangUp(true)
+			second := c.joinWith(c.leader, Join{ID: "second", Layout: both})
+			second.expect(time.Second, "0:Leased@9")
+			second.hangUp(true)
+
+			c.end.Store(30)
+			start := func(Group) (verify.Position, error) { return verify.Position{Seq: to}, nil }
+			c.must(c.leader.Seek(c.t.Context(), c.write, anybody, name, filters, start, nil))
+
+			c.joinWith(c.leader, Join{ID: "next", Layout: both}).expect(time.Second, want)
+		})
+	}
+}
+
+// TestSeeksLimitWatermarks replaces the filter with each seek, so each one leaves a watermark.
+func TestSeeksLimitWatermarks(t *testing.T) {
+	inCluster(t, 1, func(c *cluster) {
+		c.end.Store(9)
+		first := c.joinWith(c.leader, Join{ID: "first", Layout: Layout{Filters: filters, Slots: 1}})
+		first.expect(moment, "0:Leased@0")
+		first.hangUp(true)
+
+		start := func(Group) (verify.Position, error) { return verify.Position{Seq: 9}, nil }
+		for i := range 2 * maxWatermarks {
+			allowed := func(g Group) error {
+				if len(g.Watermarks) > maxWatermarks {
+					return fmt.Errorf("the group has %d watermarks after %d seeks", len(g.Watermarks), i)
+				}
+				return nil
+			}
+			c.must(c.leader.Seek(c.t.Context(), c.write, allowed, name, []string{fmt.Sprint("shop/", i)}, start, nil))
+		}
+	})
+}
+
 // TestSeekKeepsUnverifiedRanges checks that a seek hides no gap of a dropped filter before its position.
 func TestSeekKeepsUnverifiedRanges(t *testing.T) {
 	g := Group{Filters: []string{"a/**"}}
