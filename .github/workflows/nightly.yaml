@@ -30,6 +30,9 @@ jobs:
       options: --privileged --init
     steps:
       - uses: actions/checkout@v6
+      - uses: actions/setup-python@v6 # without it, chaos leaves out the Python client
+        with:
+          python-version: '3.15'
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
       - run: make suite NAME=planted
 
