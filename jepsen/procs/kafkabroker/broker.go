@@ -1,4 +1,4 @@
-// Package kafkabroker runs a real Kafka broker on loopback, for tests and benchmarks. It needs Java 25, and Maven to
+// Package kafkabroker runs real Kafka brokers on loopback, for tests and benchmarks. It needs Java 25, and Maven to
 // download the libraries that pom.xml names.
 package kafkabroker
 
@@ -10,6 +10,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strings"
 	"time"
@@ -17,22 +18,35 @@ import (
 	"chorale/client/java/javatest"
 	"chorale/internal/wait"
 	"chorale/jepsen/procs"
+
+	"golang.org/x/sync/errgroup"
 )
 
 //go:embed pom.xml
 var pom []byte
 
+// Version returns the version of Kafka, such as 4.4.0.
+func Version() string {
+	return string(regexp.MustCompile(`kafka_.*</artifactId>\s*<version>(.*)</version>`).FindSubmatch(pom)[1])
+}
+
 // QuickStart are flags for a JVM that starts soon and uses little CPU time, but never gets fast.
 var QuickStart = []string{"-Xmx512m", "-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC", "-XX:-UsePerfData"}
 
-// settings are for a single broker that is its own controller (KRaft).
+// Production are the flags of Kafka's own start script. The small heap leaves the memory to the page cache.
+var Production = []string{
+	"-Xms1g", "-Xmx1g", "-server", "-XX:+UseG1GC", "-XX:MaxGCPauseMillis=20", "-XX:InitiatingHeapOccupancyPercent=35",
+	"-XX:+ExplicitGCInvokesConcurrent", "-XX:MaxInlineLevel=15",
+}
+
+// settings are for a broker that is also a controller (KRaft).
 const settings = `process.roles=broker,controller
-node.id=1
-listeners=PLAINTEXT://%[1]s,CONTROLLER://%[2]s
-advertised.listeners=PLAINTEXT://%[1]s
+node.id=%[1]d
+listeners=PLAINTEXT://%[2]s,CONTROLLER://%[3]s
+advertised.listeners=PLAINTEXT://%[2]s
 controller.listener.names=CONTROLLER
-controller.quorum.voters=1@%[2]s
-log.dirs=%[3]s
+controller.quorum.voters=%[4]s
+log.dirs=%[5]s
 auto.create.topics.enable=false
 offsets.topic.replication.factor=1
 transaction.state.log.replication.factor=1
@@ -40,7 +54,7 @@ transaction.state.log.min.isr=1
 transaction.state.log.num.partitions=1
 `
 
-// Broker is the only broker of a cluster. Use it from one goroutine.
+// Broker is one process of a cluster. Use it from one goroutine.
 type Broker struct {
 	Address string   // for clients; it stays the same after a restart
 	LogFile string   // has the warnings of all runs
@@ -51,34 +65,66 @@ type Broker struct {
 	exited            chan struct{}
 }
 
-// New prepares a broker that keeps its files in the directory dir. More settings have the form name=value.
+// New prepares the only broker of a cluster. See NewCluster.
 func New(dir string, more ...string) (*Broker, error) {
-	addresses, err := procs.FreePorts(2)
+	brokers, err := NewCluster(dir, 1, more...)
 	if err != nil {
 		return nil, err
 	}
-	b := &Broker{
-		Address: addresses[0], LogFile: filepath.Join(dir, "broker.log"), Flags: QuickStart,
-		config: filepath.Join(dir, "broker.properties"),
-	}
+	return brokers[0], nil
+}
 
+// NewCluster prepares n brokers that keep their files in the directory dir. A broker's index is its node ID. More
+// settings have the form name=value. Start the brokers concurrently, because each waits for a majority.
+func NewCluster(dir string, n int, more ...string) ([]*Broker, error) {
 	if err := os.WriteFile(filepath.Join(dir, "pom.xml"), pom, 0o600); err != nil {
 		return nil, err
 	}
-	b.classPath, err = javatest.Libraries(dir)
+	classPath, err := javatest.Libraries(dir)
 	if err != nil {
 		return nil, err
 	}
 
-	config := fmt.Sprintf(settings, addresses[0], addresses[1], filepath.Join(dir, "data")) + strings.Join(more, "\n")
-	if err := os.WriteFile(b.config, []byte(config), 0o600); err != nil {
+	addresses, err := procs.FreePorts(2 * n)
+	if err != nil {
 		return nil, err
 	}
-	format := b.java("kafka.tools.StorageTool", "format", "--cluster-id", "Y2hvcmFsZS1jb21wYXJlMQ", "--config", b.config)
-	if out, err := format.CombinedOutput(); err != nil {
-		return nil, fmt.Errorf("format the broker's directory: %w\n%s", err, out)
+	controllers := addresses[n:]
+	var voters []string
+	for id, address := range controllers {
+		voters = append(voters, fmt.Sprintf("%d@%s", id, address))
 	}
-	return b, nil
+
+	var brokers []*Broker
+	var formatting errgroup.Group
+	for id := range n {
+		path := filepath.Join(dir, fmt.Sprint("broker", id))
+		b := &Broker{
+			Address:   addresses[id],
+			LogFile:   path + ".log",
+			Flags:     QuickStart,
+			classPath: classPath,
+			config:    path + ".properties",
+		}
+		brokers = append(brokers, b)
+
+		config := fmt.Sprintf(settings, id, b.Address, controllers[id], strings.Join(voters, ","), path)
+		formatting.Go(func() error { return b.format(config + strings.Join(more, "\n")) })
+	}
+	return brokers, formatting.Wait()
+}
+
+// format writes the broker's configuration, and creates its data directory.
+func (b *Broker) format(config string) error {
+	if err := os.WriteFile(b.config, []byte(config), 0o600); err != nil {
+		return err
+	}
+
+	tool := b.java("kafka.tools.StorageTool", "format", "--cluster-id", "Y2hvcmFsZS1jb21wYXJlMQ", "--config", b.config)
+	if out, err := tool.CombinedOutput(); err != nil {
+		return fmt.Errorf("format the broker's directory: %w\n%s", err, out)
+	}
+	return nil
 }
 
 func (b *Broker) java(args ...string) *exec.Cmd {
@@ -117,6 +163,12 @@ func (b *Broker) Start(ctx context.Context) error {
 	}
 	return ctx.Err()
 }
+
+// Running reports whether the broker has been started, and hasn't exited since.
+func (b *Broker) Running() bool { return b.process != nil && !wait.Closed(b.exited) }
+
+// PID returns the process ID of a running broker.
+func (b *Broker) PID() int { return b.process.Process.Pid }
 
 // Kill ends the broker with SIGKILL, if it runs. Its files stay.
 func (b *Broker) Kill() {
