@@ -15,9 +15,9 @@ measure() {
 }
 
 case $name in
-  figures) ## all published figures (65 min; needs Linux, root, PostgreSQL, python3, 40 GB); ARGS=-write or -small
+  figures) ## all published figures (80 min; needs Linux, root, PostgreSQL, python3, mvn, 40 GB); ARGS=-write or -small
     $GO run -C cmd/bench/compare . figures "$@" ;;
-  compare) ## one workload on Chorale and on NATS or PostgreSQL (Linux); ARGS='-scenarios publish -rounds 1'
+  compare) ## one workload on Chorale and on NATS, PostgreSQL or Kafka (Linux); ARGS='-scenarios publish -rounds 1'
     # This is a separate module, so that Chorale doesn't depend on the other systems.
     $GO run -C cmd/bench/compare . "$@" ;;
   clients) ## the clients for Python, TypeScript and Java in turn (needs python3, npm, mvn); ARGS='-task load'

@@ -42,6 +42,8 @@ type choraleArchive struct {
 type frozenFiles struct {
 	oldestSeq uint64
 	names     []string // of the files that have retained messages, oldest first
+
+	bytesPerMessage float64
 }
 
 // Start also waits until the node has filled its tip, because those disk reads would count as the crowd's.
@@ -209,7 +211,7 @@ func (c *choraleArchive) freeze(ctx context.Context) error {
 
 	c.node.Flags = frozenFlags
 	oldestSeq := max(s.OldestSeq, 1)
-	c.frozen = &frozenFiles{oldestSeq, retainedNames(report.Files, oldestSeq)}
+	c.frozen = &frozenFiles{oldestSeq, retainedNames(report.Files, oldestSeq), bytesPerMessage(report.Files)}
 	log.Printf("  froze %d files; a merge was running: %t", len(c.frozen.names), s.History.Job != 0)
 	return nil
 }
@@ -241,6 +243,24 @@ func retainedNames(files []*api.FileCheck, oldestSeq uint64) (names []string) {
 		}
 	}
 	return names
+}
+
+// bytesPerMessage divides the size of the files by the messages in them, or returns 0 if there are none. The size of
+// the directory would mislead: it lacks the newest messages, which are only in the Raft log, and it includes the inputs
+// of a merge for some seconds.
+func bytesPerMessage(files []*api.FileCheck) float64 {
+	if len(files) == 0 {
+		return 0
+	}
+
+	var bytes uint64
+	first, last := files[0].FirstSeq, files[0].LastSeq
+	for _, f := range files {
+		bytes += f.Bytes
+		first = min(first, f.FirstSeq)
+		last = max(last, f.LastSeq)
+	}
+	return float64(bytes) / float64(last-first+1)
 }
 
 // Publisher doesn't wait for acknowledgements. Its function returns the error of an earlier message.

@@ -18,6 +18,8 @@ import (
 	"strings"
 	"syscall"
 	"time"
+
+	"chorale/jepsen/procs/kafkabroker"
 )
 
 // This file is `make bench NAME=figures`, which measures all published figures on one commit. It runs each part of
@@ -35,10 +37,10 @@ const (
 
 // setup describes where figures were measured.
 type setup struct {
-	Commit         string
-	Small          bool
-	Cores          int
-	NATS, Postgres string // versions
+	Commit                string
+	Small                 bool
+	Cores                 int
+	NATS, Postgres, Kafka string // versions
 }
 
 // record is the saved outcome of a part.
@@ -137,7 +139,7 @@ func describeSetup(commit string, small bool) (s setup, err error) {
 		return s, fmt.Errorf("the figures must be those of a commit: commit the changes to these files first:\n%s", changed)
 	}
 
-	s = setup{Commit: commit, Small: small, Cores: runtime.NumCPU()}
+	s = setup{Commit: commit, Small: small, Cores: runtime.NumCPU(), Kafka: kafkabroker.Version()}
 	s.NATS, err = output(exec.Command("go", "list", "-m", "-f", "{{.Version}}", "github.com/nats-io/nats-server/v2"))
 	if err != nil {
 		return s, err
@@ -382,9 +384,11 @@ func blocksOfPages() map[string][]string {
 	}
 }
 
+func beginMarker(name string) string { return "<!-- begin figures: " + name + " -->\n" }
+
 // replaceBlock replaces the text between two HTML comments, which a browser doesn't show.
 func replaceBlock(page []byte, name, block string) ([]byte, error) {
-	begin, end := "<!-- begin figures: "+name+" -->\n", "<!-- end figures: "+name+" -->\n"
+	begin, end := beginMarker(name), "<!-- end figures: "+name+" -->\n"
 	before, rest, _ := strings.Cut(string(page), begin)
 	_, after, found := strings.Cut(rest, end)
 	if !found {
@@ -393,14 +397,21 @@ func replaceBlock(page []byte, name, block string) ([]byte, error) {
 	return []byte(before + begin + "\n" + block + "\n\n" + end + after), nil
 }
 
-// replaceRow replaces the row of the README's table that has the same title, and adds the commit to the title.
+// replaceRow replaces the row of the README's table that has the same title, and adds the commit to the title. A row
+// with a new title goes to the end of the table.
 func replaceRow(page []byte, row summaryRow, commit string) ([]byte, error) {
-	before, rest, found := strings.Cut(string(page), "| "+row.title+" ")
-	if !found {
-		return nil, fmt.Errorf("no row has the title %q: add one, or use -write", row.title)
+	title := row.title + " (commit " + commit + ")"
+	line := markdownRow(append([]string{title}, row.cells...)...) + "\n"
+
+	if before, rest, found := strings.Cut(string(page), "| "+row.title+" "); found {
+		_, after, _ := strings.Cut(rest, "\n")
+		return []byte(before + line + after), nil
 	}
 
-	_, after, _ := strings.Cut(rest, "\n")
-	title := row.title + " (commit " + commit + ")"
-	return []byte(before + markdownRow(append([]string{title}, row.cells...)...) + "\n" + after), nil
+	before, rest, _ := strings.Cut(string(page), beginMarker(summaryBlock))
+	table, after, found := strings.Cut(rest, "|\n\n")
+	if !found {
+		return nil, errors.New("the table of figures is missing: use -write")
+	}
+	return []byte(before + beginMarker(summaryBlock) + table + "|\n" + line + "\n" + after), nil
 }

@@ -140,8 +140,24 @@ func TestPublishAlone(t *testing.T) {
 
 // TestPublishRowsAlone fails if the title of a row in the README differs from the one in summaryRows.
 func TestPublishRowsAlone(t *testing.T) {
-	if err := exampleFigures(t).publishAlone(copyPages(t), []string{"recover", "services"}); err != nil {
-		t.Error(err)
+	root := copyPages(t)
+	if err := exampleFigures(t).publishAlone(root, []string{"recover", "services"}); err != nil {
+		t.Fatal(err)
+	}
+	if got := read(t, root, readmePage); strings.Count(got, "\n") != strings.Count(read(t, repository, readmePage), "\n") {
+		t.Errorf("the README has got new rows:\n%s", got)
+	}
+}
+
+func TestNewRowEndsTheTable(t *testing.T) {
+	before, after := "| another table |\n\n"+beginMarker(summaryBlock)+"\n| old | 1 |\n", "\nText.\n\n| a third |\n\n"
+	page := []byte(before + after)
+	for _, commit := range []string{"earlier", "later"} {
+		var err error
+		page, err = replaceRow(page, summaryRow{title: "new", cells: []string{"2"}}, commit)
+		if want := before + "| new (commit " + commit + ") | 2 |\n" + after; err != nil || string(page) != want {
+			t.Fatalf("got %q and the error %v, want %q", page, err, want)
+		}
 	}
 }
 

@@ -17,7 +17,9 @@ const (
 )
 
 // crowdSystems has the title of each system that takes part in the scenario crowd.
-var crowdSystems = map[string]string{"chorale": "Chorale", "postgres": "PostgreSQL", "js": "NATS JetStream"}
+var crowdSystems = map[string]string{
+	"chorale": "Chorale", "postgres": "PostgreSQL", "js": "NATS JetStream", "kafka-accounts": "Kafka",
+}
 
 // bar is the time of one system on one disk.
 type bar struct {

@@ -79,6 +79,13 @@ var parts = []part{
 		args:  "-scenarios groups -systems chorale,js-fsync -backlog 500000 -rounds 1",
 		small: "-backlog 10000",
 	},
+	{
+		name: "kafka", takes: 11 * time.Minute, table: kafkaTables,
+		args: "-scenarios publish,recover,failover,crowd " +
+			"-systems chorale,kafka-fsync,kafka,kafka-subtrees,kafka-accounts -only 128,1024,JSON,recover " +
+			"-for 5s -messages 2000000 -crowd-messages 6000000 -jvm-warm-up 15s -rounds 3",
+		small: "-for 300ms -warm-up 5 -messages 50000 -crowd-messages 600000 -jvm-warm-up 500ms",
+	},
 	{name: "tip", takes: 10 * time.Second, table: tipTable, args: "-scenarios tip -rounds 1", small: "-scale 0.1"},
 	{name: "split", takes: 20 * time.Second, table: splitTable, args: "-scenarios split -rounds 1", small: "-scale 0.02"},
 }
@@ -115,7 +122,7 @@ const (
 
 func (s setup) String() string {
 	text := fmt.Sprintf(allFromOneCommit+" %s, on one machine with %d cores. "+
-		"The peers are NATS %s and PostgreSQL %s.", s.Commit, s.Cores, s.NATS, s.Postgres)
+		"The peers are NATS %s, PostgreSQL %s and Kafka %s.", s.Commit, s.Cores, s.NATS, s.Postgres, s.Kafka)
 	if s.Small {
 		text += " **This is only a test with -small: the figures mean nothing, and the sizes in the titles don't apply.**"
 	}
@@ -158,6 +165,11 @@ var (
 	oneStreamColumn  = column{"js", "JetStream, one stream"}
 	streamsColumn    = column{"js-streams", "JetStream, a stream per subtree"}
 	coreColumn       = column{"nats", "core NATS, which stores nothing"}
+
+	kafkaSyncedColumn  = column{"kafka-fsync", "Kafka, one partition, synced"}
+	onePartitionColumn = column{"kafka", "Kafka, one partition"}
+	partitionsColumn   = column{"kafka-subtrees", "Kafka, a partition per subtree"}
+	accountsColumn     = column{"kafka-accounts", "Kafka, one broker, " + count(accountPartitions) + " partitions"}
 )
 
 // cells formats one result of several systems.
@@ -201,9 +213,15 @@ func crowdTable(r *record) string {
 	t.row("time until the last client is done, "+limited, limitedDisk+crowdTime, lowerWins(seconds))
 	t.row("disk reads of the crowd, on the limited disk", limitedDisk+crowdReads, lowerWins(count))
 	t.row("the crowd's messages that arrived and were verified", limitedDisk+crowdDelivered, noWinner(percent))
-	t.row("messages in the history", crowdStored, noWinner(count))
-	t.row("size of the data directory, with the write-ahead log", crowdSize, lowerWins(gigabytes))
+	t.spaceRows()
 	return t.String() + "\n\n![A bar chart of the times in the table above.](../img/crowd.svg)"
+}
+
+// spaceRows adds the size of the crowd's history.
+func (t *systemsTable) spaceRows() {
+	t.row("messages in the history", crowdStored, noWinner(count))
+	t.row("disk space that grows: data files, per message", crowdGrowing, lowerWins(byteSize))
+	t.row("disk space that is bounded: write-ahead log, snapshots and metadata", crowdBounded, lowerWins(gigabytes))
 }
 
 func publishTable(r *record) string {
@@ -229,10 +247,13 @@ func liveTable(r *record) string {
 	return t.String()
 }
 
-func recoverTable(r *record) string {
-	t := newSystemsTable(r, "time to read", choraleColumn, oneStreamColumn, streamsColumn)
-	// Separate streams can't deliver all messages in order.
-	t.add("all messages", r.cells("recover all: s", lowerWins(seconds), choraleColumn, oneStreamColumn)...)
+func recoverTable(r *record) string { return recoveriesBeside(r, oneStreamColumn, streamsColumn) }
+
+// recoveriesBeside compares Chorale with a peer that keeps all messages together, and with one that divides them.
+func recoveriesBeside(r *record, together, divided column) string {
+	t := newSystemsTable(r, "time to read", choraleColumn, together, divided)
+	// Separate streams or partitions can't deliver all messages in order.
+	t.add("all messages", r.cells("recover all: s", lowerWins(seconds), choraleColumn, together)...)
 	t.row("one subtree with about 1 % of the messages", "recover 1 %: s", lowerWins(seconds))
 	t.row("one topic with about 0.01 % of the messages", "recover 0.01 %: s", lowerWins(seconds))
 	t.row("the 32 largest subtrees, by 32 clients at once", "recover 32 subtrees at once: s", lowerWins(seconds))
@@ -312,6 +333,33 @@ func groupsTable(r *record) string {
 	return t.String()
 }
 
+// kafkaTables has a table for each set of systems.
+func kafkaTables(r *record) string {
+	writes := newSystemsTable(r, "publishing to three nodes", choraleColumn, kafkaSyncedColumn)
+	for _, load := range publishLoads {
+		title, label := load.title+": ", load.label+": "
+		writes.row(title+"messages per second", label+"messages/s", higherWins(rounded))
+		writes.row(title+"CPU time of the servers per message", label+"servers' CPU per message, µs",
+			lowerWins(microseconds))
+		writes.row(title+"CPU time of the publisher per message", label+"client's CPU per message, µs",
+			lowerWins(microseconds))
+		writes.row(title+"bytes that a node writes per byte of payload", label+"bytes per payload byte", lowerWins(rounded))
+	}
+	writes.row("peak memory of the largest node, at 1 KiB", "publish 1024 B: peak memory of a node, MiB",
+		lowerWins(mebibytes))
+	writes.row("time until the next acknowledgement, after the leader is killed",
+		"leader killed: s to the next acknowledgement", lowerWins(seconds))
+
+	crowd := newSystemsTable(r, "1,000 clients recover one account each",
+		column{"chorale", "Chorale, one node"}, accountsColumn)
+	crowd.row("time until the last client is done", crowdTime, lowerWins(seconds))
+	crowd.row("the crowd's messages that arrived and were verified", crowdDelivered, noWinner(percent))
+	crowd.spaceRows()
+
+	recoveries := recoveriesBeside(r, onePartitionColumn, partitionsColumn)
+	return fmt.Sprintf("%s\n\n%s\n\n%s\n\nKafka has the version %s.", writes, recoveries, crowd, r.Setup.Kafka)
+}
+
 func splitTable(r *record) string {
 	t := markdownTable{{"the reader decodes", "split", "stores", "waste of all readers together", "waste of the worst"}}
 	for i, titles := range [][2]string{ // in the order of splitLabels
@@ -354,8 +402,8 @@ type summaryRow struct {
 	cells []string
 }
 
-// summaryRows returns the same rows, whoever wins them: six for recovery, which Chorale is built for, and three for
-// the work at which its design is weakest. The README says that each figure is the median of three rounds.
+// summaryRows returns the same rows, whoever wins them: some for recovery, which Chorale is built for, and some for the
+// work at which its design is weakest. The README says that each figure is the median of three rounds.
 func (f figures) summaryRows() (rows []summaryRow) {
 	// A title links to its section with the words in brackets. The first column is Chorale's.
 	row := func(title, section, nodes, part, what string, q quantity, columns ...column) {
@@ -398,5 +446,11 @@ func (f figures) summaryRows() (rows []summaryRow) {
 		"live", "deliver 5000/s live: p50, ms", lowerWins(milliseconds), choraleColumn, syncedColumn, defaultColumn)
 	row("[load] one entity, by reading its topic of five messages: loads per second", "loads", "3",
 		"loads", "load: per second", higherWins(rounded), threeNodesColumn, postgresColumn)
+
+	row("[beside Kafka]: publish messages of 1 KiB of JSON in a burst, per second", "kafka", "3",
+		"kafka", "publish JSON: messages/s", higherWins(rounded), choraleColumn, kafkaSyncedColumn)
+	stored = cell(millions, f["kafka"].value("chorale", crowdStored))
+	row("[beside Kafka]: 1,000 clients recover one account each, from "+stored+" messages", "kafka", "1",
+		"kafka", crowdTime, lowerWins(seconds), choraleColumn, accountsColumn)
 	return rows
 }
