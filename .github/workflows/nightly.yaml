@@ -20,6 +20,8 @@ jobs:
           go-version-file: go.mod
       # Each run has its own million of seeds. A finding prints the command that repeats it.
       - run: make sim HISTORIES=5000 FROM=${{ github.run_number }}000000
+        env:
+          REQUIRE_PROGRAMS: 'yes' # fail if the runtime can't be made deterministic
 
   # CI has time for only some of these bugs.
   planted:

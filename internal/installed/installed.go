@@ -10,12 +10,15 @@ import (
 	"testing"
 )
 
+// Required reports whether REQUIRE_PROGRAMS is set. A test that could continue with fewer checks must fail then.
+func Required() bool { return os.Getenv("REQUIRE_PROGRAMS") != "" }
+
 // Require ends the test if err, the result of looking for a program, isn't nil.
 func Require(t testing.TB, program string, err error) {
 	t.Helper()
 	switch {
 	case err == nil:
-	case os.Getenv("REQUIRE_PROGRAMS") != "":
+	case Required():
 		t.Fatalf("this test needs %s: %v. REQUIRE_PROGRAMS is set, so install it in .ci/install", program, err)
 	default:
 		t.Skipf("this test needs %s: %v", program, err)

@@ -21,6 +21,7 @@ import (
 	"time"
 
 	"chorale/api"
+	"chorale/internal/installed"
 	"chorale/jepsen/check"
 	"chorale/jepsen/sim/deterministic"
 
@@ -74,6 +75,8 @@ func TestSim(t *testing.T) {
 	}
 	binary, err := deterministic.Build(t.TempDir(), ".", nil)
 	switch {
+	case errors.Is(err, deterministic.ErrRuntime) && installed.Required():
+		t.Fatalf("%v. REQUIRE_PROGRAMS is set, so adapt the patches in jepsen/sim/deterministic/runtime.go", err)
 	case errors.Is(err, deterministic.ErrRuntime):
 		t.Logf("a seed repeats traffic and faults, but not the order of goroutines: %v", err)
 	case err != nil:
