@@ -1,9 +1,11 @@
 package browsertest
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"io"
+	"maps"
 	"net/http"
 	"net/url"
 	"os"
@@ -29,16 +31,72 @@ import (
 // browser is a tab of Chromium. Its methods report to the test t.
 type browser struct {
 	*rod.Page
-	t    testing.TB
-	site string // the address of the console
-	axe  string // the source of axe-core
+	t      testing.TB
+	site   string   // the address of the console
+	others []string // the other sites that a page may call
+	axe    string   // the source of axe-core
 
 	briefAudits bool // audit only the dark theme on a phone, and the light one on a desktop, as -short does
 
 	networkChanged atomic.Bool // Chromium has dropped a request, because a network interface has appeared or gone
+	requests       requests
 
-	mu       sync.Mutex
-	mistakes []string // exceptions, violations of the content security policy, and requests to other hosts
+	mistakes *notes // of all tabs: exceptions, violations of the content security policy, and requests to other hosts
+}
+
+// notes passes texts from the handlers of the browser's events to the test.
+type notes struct {
+	mu    sync.Mutex
+	texts []string
+}
+
+func (n *notes) add(text string) {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	n.texts = append(n.texts, text)
+}
+
+// take returns the texts since the last call.
+func (n *notes) take() (texts []string) {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	texts, n.texts = n.texts, nil
+	return texts
+}
+
+// requests follows the requests of a tab, to explain a wait that fails. A page whose script doesn't load has no
+// exception to show.
+type requests struct {
+	mu      sync.Mutex
+	pending map[proto.NetworkRequestID]string // the URLs
+	failed  []string
+}
+
+func (r *requests) begin(id proto.NetworkRequestID, url string) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.pending[id] = fmt.Sprintf("%s %.200s", time.Now().Format(time.TimeOnly), url)
+}
+
+func (r *requests) fail(id proto.NetworkRequestID, reason string) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.failed = append(r.failed, r.pending[id]+": "+reason)
+}
+
+func (r *requests) end(id proto.NetworkRequestID) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	delete(r.pending, id)
+}
+
+// describe lists the newest requests that have failed or are still open, each with the time of its start.
+func (r *requests) describe() string {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	newest := func(all []string) string { return strings.Join(all[max(0, len(all)-10):], "\n\t") }
+	return fmt.Sprintf("Failed requests:\n\t%s\nOpen requests:\n\t%s",
+		newest(r.failed), newest(slices.Sorted(maps.Values(r.pending))))
 }
 
 // startBrowser starts a browser that may call only the console and the other sites.
@@ -54,31 +112,67 @@ func startBrowser(t testing.TB, site string, others ...string) *browser {
 	must.OK(t, err)
 	chromium := rod.New().ControlURL(control).MustConnect()
 	t.Cleanup(func() { chromium.Close(); l.Cleanup() })
-	b := &browser{Page: chromium.MustPage(), t: t, site: site}
-	note := func(bad bool, text string) {
-		b.mu.Lock()
-		defer b.mu.Unlock()
-		if bad {
-			b.mistakes = append(b.mistakes, text)
-		}
-	}
-	go b.EachEvent(
-		func(e *proto.RuntimeExceptionThrown) { note(true, e.ExceptionDetails.Exception.Description) },
-		func(e *proto.LogEntryAdded) { note(e.Entry.Source == proto.LogLogEntrySourceSecurity, e.Entry.Text) },
-		func(e *proto.NetworkLoadingFailed) {
-			if e.ErrorText == "net::ERR_NETWORK_CHANGED" {
-				b.networkChanged.Store(true)
-			}
-		},
-		func(e *proto.NetworkRequestWillBeSent) {
-			at := func(site string) bool { return strings.HasPrefix(e.Request.URL, site) }
-			note(at("http") && !at(site) && !slices.ContainsFunc(others, at),
-				"request for "+e.Request.URL)
-		},
-	)()
+	b := &browser{Page: chromium.MustPage(), t: t, site: site, others: others, mistakes: new(notes)}
+	b.watch()
 	b.loadAxe(control)
 	b.MustSetViewport(1400, 900, 1, false)
 	return b
+}
+
+// openTab loads an address in another tab, which is closed after the step. Only one tab of a window is visible.
+func (b *browser) openTab(address string, inNewWindow bool) *browser {
+	b.t.Helper()
+	page, err := b.Browser().Page(proto.TargetCreateTarget{NewWindow: inNewWindow})
+	must.OK(b.t, err)
+	b.t.Cleanup(func() { page.Close() })
+
+	tab := &browser{
+		Page:        page,
+		t:           b.t,
+		site:        b.site,
+		others:      b.others,
+		axe:         b.axe,
+		briefAudits: true,
+		mistakes:    b.mistakes,
+	}
+	tab.watch()
+	tab.loadURL(address)
+	return tab
+}
+
+// watch notes the mistakes and the requests of a tab.
+func (b *browser) watch() {
+	b.requests.pending = map[proto.NetworkRequestID]string{}
+	go b.EachEvent(
+		func(e *proto.RuntimeExceptionThrown) { b.mistakes.add(e.ExceptionDetails.Exception.Description) },
+		func(e *proto.LogEntryAdded) {
+			if e.Entry.Source == proto.LogLogEntrySourceSecurity {
+				b.mistakes.add(e.Entry.Text)
+			}
+		},
+		func(e *proto.NetworkRequestWillBeSent) {
+			b.requests.begin(e.RequestID, e.Request.URL)
+			at := func(site string) bool { return strings.HasPrefix(e.Request.URL, site) }
+			if at("http") && !at(b.site) && !slices.ContainsFunc(b.others, at) {
+				b.mistakes.add("request for " + e.Request.URL)
+			}
+		},
+		func(e *proto.NetworkResponseReceived) {
+			if e.Response.Status >= http.StatusBadRequest {
+				b.requests.fail(e.RequestID, fmt.Sprint("status ", e.Response.Status))
+			}
+		},
+		func(e *proto.NetworkLoadingFinished) { b.requests.end(e.RequestID) },
+		func(e *proto.NetworkLoadingFailed) {
+			if !e.Canceled {
+				b.requests.fail(e.RequestID, e.ErrorText)
+			}
+			if e.ErrorText == "net::ERR_NETWORK_CHANGED" {
+				b.networkChanged.Store(true)
+			}
+			b.requests.end(e.RequestID)
+		},
+	)()
 }
 
 // loadAxe gets axe-core, the accessibility checker of Chromium's developer tools. Their Lighthouse
@@ -99,12 +193,7 @@ func (b *browser) loadAxe(control string) {
 }
 
 // takeMistakes returns the mistakes since the last call.
-func (b *browser) takeMistakes() (out []string) {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	out, b.mistakes = b.mistakes, nil
-	return out
-}
+func (b *browser) takeMistakes() []string { return b.mistakes.take() }
 
 // step runs a subtest. It fails if a page makes a mistake meanwhile.
 func (b *browser) step(t *testing.T, name string, f func(*testing.T)) {
@@ -125,9 +214,15 @@ func (b *browser) open(page string, parameters ...string) {
 	for i := 0; i < len(parameters); i += 2 {
 		q.Set(parameters[i], parameters[i+1])
 	}
-	b.until("the page "+page, func() bool {
-		err := b.MustNavigate("about:blank").Navigate(b.site + "#" + page + "?" + q.Encode())
-		b.MustWaitLoad()
+	b.loadURL(b.site + "#" + page + "?" + q.Encode())
+}
+
+// loadURL loads an address anew, even if only its fragment differs from the current one.
+func (b *browser) loadURL(address string) {
+	b.t.Helper()
+	b.until("the page "+address, func() bool {
+		must.OK(b.t, b.navigate("about:blank"))
+		err := b.navigate(address)
 		if b.networkChanged.Swap(false) {
 			b.t.Log("the network has changed: loading the page again")
 			return false
@@ -137,14 +232,63 @@ func (b *browser) open(page string, parameters ...string) {
 	})
 }
 
+// navigate goes to an address, and waits for the load event. It returns the browser's error, such as a refusal.
+func (b *browser) navigate(address string) (err error) {
+	b.t.Helper()
+	b.within("the load event of "+address, func(page *rod.Page) {
+		err = page.Navigate(address)
+		err = cmp.Or(err, page.WaitLoad())
+	})
+	return err
+}
+
+// leave does something that loads another page, and waits for that page.
+func (b *browser) leave(act func()) {
+	b.t.Helper()
+	b.within("the next page", func(page *rod.Page) {
+		loaded := page.MustWaitNavigation()
+		act()
+		loaded()
+	})
+}
+
+// within limits the calls that f makes on its page. Without a limit, rod waits until the timeout of the whole suite.
+func (b *browser) within(what string, f func(*rod.Page)) {
+	b.t.Helper()
+	page := b.Timeout(*patience)
+	defer page.CancelTimeout()
+
+	f(page)
+	if page.GetContext().Err() != nil {
+		b.giveUp(what)
+	}
+}
+
 func (b *browser) until(what string, done func() bool) {
 	b.t.Helper()
 	defer b.logSlow(what, time.Now())
 	ctx, cancel := context.WithTimeout(b.t.Context(), *patience)
 	defer cancel()
 	if !wait.Until(ctx, 50*time.Millisecond, done) {
-		b.t.Fatalf("%s never came. The page says:\n%.3000s", what, b.text("body"))
+		b.giveUp(what)
 	}
+}
+
+func (b *browser) giveUp(what string) {
+	b.t.Helper()
+	b.t.Fatalf("timed out after %v while waiting for %s\n%s\n%s", *patience, what, b.describe(), b.requests.describe())
+}
+
+// describe says what a tab shows. It also returns if the tab hangs.
+func (b *browser) describe() string {
+	impatient := b.Timeout(10 * time.Second)
+	defer impatient.CancelTimeout()
+
+	result, err := impatient.Eval(`() => location.href + " (" + document.readyState + "): " + document.body?.innerText`)
+	if err != nil {
+		return fmt.Sprint("The tab doesn't answer: ", err)
+	}
+	return fmt.Sprintf("The tab shows %.3000s", strings.Join(strings.Fields(result.Value.Str()), " "))
 }
 
 // logSlow shows where the time of a run goes.

@@ -105,8 +105,8 @@ func startChatUser(t *testing.T, site string) *chatUser {
 // load opens a path of the chat anew.
 func (u *chatUser) load(path string) {
 	u.until("the page", func() bool {
-		err := u.MustNavigate("about:blank").Navigate(u.site + path)
-		u.MustWaitLoad()
+		must.OK(u.t, u.navigate("about:blank"))
+		err := u.navigate(u.site + path)
 		return !u.networkChanged.Swap(false) && err == nil
 	})
 }

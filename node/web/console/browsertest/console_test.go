@@ -229,7 +229,7 @@ func (v visit) split(t *testing.T) {
 	if out, err := exec.Command(*binary, "split", stream, "--html", page).CombinedOutput(); err != nil {
 		t.Fatalf("%v: %s", err, out)
 	}
-	v.MustNavigate("file://" + page).MustWaitLoad()
+	v.loadURL("file://" + page)
 	v.useSplits()
 	v.seeMarkup(".icicle")
 }
@@ -302,7 +302,7 @@ func (v visit) forgery(t *testing.T) {
 		fmt.Fprintf(w, `<!doctype html><form method=post action="%sv1/retention?filter=forged&age=1h"></form>`, v.site)
 	}))
 	defer attacker.Close()
-	v.MustNavigate(attacker.URL).MustWaitLoad()
+	v.loadURL(attacker.URL)
 	leak := v.MustEval(`async (site) => {
 		for (const path of ["messages/forged", "retention?filter=forged&age=1h", "members/n3?change=remove"]) {
 			await fetch(site + "v1/" + path, { method: "POST", mode: "no-cors", credentials: "include" });
@@ -314,9 +314,7 @@ func (v visit) forgery(t *testing.T) {
 	v.until("the refusal of the frame", func() bool {
 		return strings.Contains(fmt.Sprint(v.takeMistakes()), "frame-ancestors")
 	})
-	loaded := v.MustWaitNavigation()
-	v.MustEval(`() => document.forms[0].submit()`)
-	loaded()
+	v.leave(func() { v.MustEval(`() => document.forms[0].submit()`) })
 	v.see("body", "FOREIGN_ORIGIN")
 	v.takeMistakes() // the attacker's
 

@@ -14,7 +14,6 @@ import (
 	"chorale/jepsen/procs/procstest"
 
 	"github.com/go-rod/rod/lib/input"
-	"github.com/go-rod/rod/lib/proto"
 )
 
 var tabCount = flag.Int("tabs", 8, "how many live views to open at once; more than 6")
@@ -37,10 +36,8 @@ func TestFreshness(t *testing.T) {
 
 // newTab opens a page in another window of the same browser, which counts as visible. It is closed after the step.
 func (b *browser) newTab(page string) *browser {
-	opened, err := b.Browser().Page(proto.TargetCreateTarget{URL: b.site + "#" + page, NewWindow: true})
-	must.OK(b.t, err)
-	b.t.Cleanup(func() { opened.Close() })
-	return &browser{Page: opened, t: b.t, site: b.site, axe: b.axe, briefAudits: true}
+	b.t.Helper()
+	return b.openTab(b.site+"#"+page, true)
 }
 
 // freeze pauses some nodes until the test ends, or until the result is called.

@@ -181,13 +181,6 @@ func (l login) enterPassword(user string) {
 	l.leave(func() { l.MustElement("button").MustClick() })
 }
 
-// leave does something that loads another page, and waits for that page.
-func (l login) leave(click func()) {
-	loaded := l.MustWaitNavigation()
-	click()
-	loaded()
-}
-
 func (l login) logIn(user string) {
 	l.leave(func() { l.click("Log in at 127.0.0.1") })
 	l.enterPassword(user)
@@ -202,7 +195,7 @@ func (l login) withoutRights(*testing.T) {
 }
 
 func (l login) forgedLink(*testing.T) {
-	l.MustNavigate(l.site + "?code=mine&state=mine").MustWaitLoad()
+	l.loadURL(l.site + "?code=mine&state=mine")
 	l.see("main", "This browser hasn't begun the login")
 }
 

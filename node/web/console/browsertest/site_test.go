@@ -24,10 +24,18 @@ const (
 	publicProxy  = "../../../../deploy/proxy/public.conf"
 )
 
+// keepConnections is an edit of publicProxy, with which nginx doesn't close the browser's connection during the test.
+//
+// By default, nginx ends an HTTP/2 connection with GOAWAY after 1,000 requests. Chromium repeats most requests that
+// this interrupts, but sometimes one fails with ERR_FAILED, or hangs. For a module, the page's script then never runs.
+// Each page takes about 40 requests, so the test would reach the limit in the middle of a page.
+var keepConnections = []string{"server_name ", "keepalive_requests 1000000; server_name "}
+
 // publicSite is a browser that shows the page from the README of the TypeScript client, behind nginx.
 type publicSite struct {
 	*browser
 	cluster *cluster
+	origin  string   // of the proxy that the current step uses
 	lobby   []string // all messages of the page's topic
 }
 
@@ -36,15 +44,17 @@ func TestPublicSite(t *testing.T) {
 	requireChat(t)
 	s := &publicSite{cluster: startEmptyCluster(t)}
 	application := startApplication(t, s.cluster)
-	shipped := procstest.StartProxy(t, s.cluster.Cluster, publicProxy, "http://127.0.0.1:3000", application)
-	http1 := procstest.StartProxy(t, s.cluster.Cluster, publicProxy, "http://127.0.0.1:3000", application, " http2", "")
+	edits := append([]string{"http://127.0.0.1:3000", application}, keepConnections...)
+	http2 := procstest.StartProxy(t, s.cluster.Cluster, publicProxy, edits...)
+	http1 := procstest.StartProxy(t, s.cluster.Cluster, publicProxy, append(edits, " http2", "")...)
 
-	s.browser = startBrowser(t, shipped, http1)
+	s.browser = startBrowser(t, http2, http1)
+	s.origin = http2
 	s.step(t, "links", func(*testing.T) { s.followLinks(20) })
 	s.step(t, "back button", s.goBack)
 	s.step(t, "tabs", s.openTabs)
 
-	s.site = http1
+	s.origin = http1
 	s.step(t, "links without HTTP2", func(*testing.T) { s.followLinks(8) })
 	s.step(t, "too many subscriptions without HTTP2", s.useAllConnections)
 }
@@ -87,13 +97,13 @@ func startApplication(t *testing.T, c *cluster) string {
 // followLinks checks that each page is live, and that those that were left keep no subscription.
 func (s *publicSite) followLinks(count int) {
 	for i := range count + 1 {
-		url := fmt.Sprintf("%s/page%d", s.site, i)
+		url := fmt.Sprintf("%s/page%d", s.origin, i)
 		s.MustEval(`(href) => {
 			window.wasLeft = true;
 			setTimeout(() => Object.assign(document.createElement("a"), {href}).click());
 		}`, url)
-		s.awaitPage(s.Page, url)
-		s.expectLive(s.Page)
+		awaitPage(s.browser, url)
+		s.expectLive(s.browser)
 	}
 	s.expectSubscriptions(1)
 }
@@ -103,9 +113,9 @@ func (s *publicSite) goBack(t *testing.T) {
 	cached := 0
 	for i := 19; i >= 17; i-- {
 		s.MustEval(`() => { setTimeout(() => history.back()); }`)
-		s.awaitPage(s.Page, fmt.Sprintf("%s/page%d", s.site, i))
-		s.expectLive(s.Page)
-		if holds(s.Page, `window.wasLeft === true`) {
+		awaitPage(s.browser, fmt.Sprintf("%s/page%d", s.origin, i))
+		s.expectLive(s.browser)
+		if holds(s.browser, `window.wasLeft === true`) {
 			cached++
 		}
 	}
@@ -117,11 +127,11 @@ func (s *publicSite) goBack(t *testing.T) {
 }
 
 func (s *publicSite) openTabs(*testing.T) {
-	tabs := []*rod.Page{s.Page}
+	tabs := []*browser{s.browser}
 	for len(tabs) < 8 {
-		tab := s.Browser().MustPage(s.site)
-		defer tab.MustClose()
-		s.awaitPage(tab, s.site+"/")
+		url := fmt.Sprintf("%s/tab%d", s.origin, len(tabs))
+		tab := s.openTab(url, false)
+		awaitPage(tab, url)
 		tabs = append(tabs, tab)
 	}
 
@@ -140,23 +150,23 @@ func (s *publicSite) useAllConnections(*testing.T) {
 		}
 	}`)
 	s.until("the advice to use HTTP/2", func() bool {
-		return holds(s.Page, `window.wait?.reason === "connections" && wait.error.message.includes("HTTP/2")`)
+		return holds(s.browser, `window.wait?.reason === "connections" && wait.error.message.includes("HTTP/2")`)
 	})
 }
 
 // awaitPage waits until a tab shows the page at a URL, and has caught up once.
-func (s *publicSite) awaitPage(tab *rod.Page, url string) {
-	s.t.Helper()
-	s.until(url, func() bool {
-		if s.networkChanged.Swap(false) {
-			s.t.Log("the network has changed: loading the page again:", tab.Navigate(url))
+func awaitPage(tab *browser, url string) {
+	tab.t.Helper()
+	tab.until("a live page at "+url, func() bool {
+		if tab.networkChanged.Swap(false) {
+			tab.t.Log("the network has changed: loading the page again:", tab.Navigate(url))
 		}
 		return holds(tab, fmt.Sprintf(`location.href === %q && document.querySelector("#status").textContent === ""`, url))
 	})
 }
 
 // expectLive publishes a message, and waits until the tabs show all messages once, in order.
-func (s *publicSite) expectLive(tabs ...*rod.Page) {
+func (s *publicSite) expectLive(tabs ...*browser) {
 	s.t.Helper()
 	text := fmt.Sprint("message ", len(s.lobby))
 	s.lobby = append(s.lobby, text)
@@ -164,22 +174,35 @@ func (s *publicSite) expectLive(tabs ...*rod.Page) {
 	must.OK(s.t, s.cluster.publisher.Flush(s.t.Context()))
 
 	const shown = `Array.from(document.querySelectorAll("li"), (item) => item.textContent).join()`
+	showsAll := fmt.Sprintf("%s === %q", shown, strings.Join(s.lobby, ","))
 	for _, tab := range tabs {
-		s.until(text, func() bool { return holds(tab, fmt.Sprintf("%s === %q", shown, strings.Join(s.lobby, ","))) })
+		tab.until(fmt.Sprintf("all messages up to %q, each once", text), func() bool { return holds(tab, showsAll) })
 	}
 }
 
 func (s *publicSite) expectSubscriptions(want int) {
 	s.t.Helper()
 	admin := api.NewAdminClient(s.cluster.client.Conn())
+
+	var list *api.ListSubscriptionsResponse
+	var err error
+	defer func() {
+		if err != nil || len(list.GetSubscriptions()) != want {
+			s.t.Logf("the last list of subscriptions: %v (error: %v)", list, err)
+		}
+	}()
 	s.until(fmt.Sprintf("a list of %d subscriptions", want), func() bool {
-		list, err := admin.ListSubscriptions(s.t.Context(), &api.ListSubscriptionsRequest{})
+		list, err = admin.ListSubscriptions(s.t.Context(), &api.ListSubscriptionsRequest{})
 		return err == nil && len(list.Subscriptions) == want
 	})
 }
 
 // holds reports whether an expression is true in a tab. It is false while the tab changes its page.
-func holds(tab *rod.Page, expression string) bool {
-	result, err := tab.Eval("() => " + expression)
-	return err == nil && result.Value.Bool()
+func holds(tab *browser, expression string) (isTrue bool) {
+	tab.t.Helper()
+	tab.within("the value of "+expression, func(page *rod.Page) {
+		result, err := page.Eval("() => " + expression)
+		isTrue = err == nil && result.Value.Bool()
+	})
+	return isTrue
 }
