@@ -77,39 +77,66 @@ func swap(v, likely uint64) uint64 {
 // build. nil stands for the compressor of this build.
 type Compressor func(src, dst []byte) []byte
 
+// encodedBlock is a block in its three parts. They are written one after the other, which saves joining them.
+type encodedBlock struct{ sizes, bodies, heads []byte }
+
+// splitBlock divides a stored block. It also returns the size that the bodies have without compression.
+func splitBlock(stored []byte) (b encodedBlock, plain uint64, ok bool) {
+	var n [2]uint64
+	rest, ok := takeUvarints(stored, n[:])
+	if !ok || n[1] > uint64(len(rest)) {
+		return encodedBlock{}, 0, false
+	}
+	return encodedBlock{stored[:len(stored)-len(rest)], rest[:n[1]], rest[n[1]:]}, n[0], true
+}
+
+func (b encodedBlock) size() int { return len(b.sizes) + len(b.bodies) + len(b.heads) }
+
+func (b encodedBlock) sum() uint32 {
+	return message.SumMore(message.SumMore(message.Sum(b.sizes), b.bodies), b.heads)
+}
+
 // blockEncoder encodes the blocks of one file.
 type blockEncoder struct {
 	compressor Compressor
 
-	heads, bodies, compressed, out []byte
+	// The records of the open block:
+	heads, bodies []byte
+	last          head
+
+	sizes, compressed []byte // buffers
 
 	failures int // attempts in a row that didn't save enough
 	skip     int // blocks before the next attempt
 }
 
-// encode returns the stored form of padded records. The result is valid until the next call.
-func (e *blockEncoder) encode(records []byte) []byte {
-	e.heads, e.bodies = e.heads[:0], e.bodies[:0]
-	var h head
-	for len(records) > 0 {
-		r := message.Record(records[:message.Record(records).Size()])
-		e.heads = h.appendNext(e.heads, r)
-		e.bodies = append(e.bodies, r.Body()...)
-		records = records[message.Stride(len(r)):]
-	}
+// add adds a record to the open block.
+func (e *blockEncoder) add(r message.Record) {
+	e.heads = e.last.appendNext(e.heads, r)
+	e.bodies = append(e.bodies, r.Body()...)
+}
 
+// finish returns the open block, and begins the next one. The result is valid until e is used again.
+func (e *blockEncoder) finish() encodedBlock {
 	stored := e.compress(e.bodies)
-	e.out = binary.AppendUvarint(e.out[:0], uint64(len(e.bodies)))
-	e.out = binary.AppendUvarint(e.out, uint64(len(stored)))
-	e.out = append(append(e.out, stored...), e.heads...)
-	return e.out
+	e.sizes = appendUvarints(e.sizes[:0], uint64(len(e.bodies)), uint64(len(stored)))
+	b := encodedBlock{e.sizes, stored, e.heads}
+
+	e.heads, e.bodies, e.last = e.heads[:0], e.bodies[:0], head{}
+	return b
+}
+
+// encodeBlock encodes padded records as one block.
+func encodeBlock(records []byte) encodedBlock {
+	var e blockEncoder
+	for r := range message.Records(records) {
+		e.add(r)
+	}
+	return e.finish()
 }
 
 // StoredBytes returns the size that padded records have as one block of a file.
-func StoredBytes(records []byte) int {
-	var e blockEncoder
-	return len(e.encode(records))
-}
+func StoredBytes(records []byte) int { return encodeBlock(records).size() }
 
 // compress returns the compressed bodies, or the original bodies if compression saves too little. After several such
 // failures it stops trying for a few blocks, since neighbouring blocks tend to have similar payloads. Small blocks
@@ -140,17 +167,15 @@ var errBlockSizes = errors.New("the sizes in the block don't add up")
 
 // decodeBlock returns the padded records of a block, given their total size. It reuses buf if buf is large enough.
 // If keepRecord isn't nil, the result has only the records for which it returns true.
-func decodeBlock(buf, b []byte, size int, keepRecord func(id uint32, seq uint64) bool) ([]byte, error) {
-	var n [2]uint64
-	b, ok := takeUvarints(b, n[:])
-	plain, stored := n[0], n[1]
-	if !ok || plain > uint64(size) || stored > uint64(len(b)) {
+func decodeBlock(buf, stored []byte, size int, keepRecord func(id uint32, seq uint64) bool) ([]byte, error) {
+	b, plain, ok := splitBlock(stored)
+	if !ok || plain > uint64(size) {
 		return nil, errBlockSizes
 	}
 
 	records := slices.Grow(buf[:0], size+decoderSlack)[:size]
-	bodies, heads := b[:stored], b[stored:]
-	if stored != plain {
+	bodies := b.bodies
+	if uint64(len(bodies)) != plain {
 		// Decompress the bodies into the end of the result buffer. joinRecords then moves each body towards the start, so it
 		// never overwrites a body that it still needs.
 		var err error
@@ -158,28 +183,18 @@ func decodeBlock(buf, b []byte, size int, keepRecord func(id uint32, seq uint64)
 			return nil, err
 		}
 	}
-	return joinRecords(records, heads, bodies, keepRecord)
-}
-
-// headsOf returns the encoded heads of a block, or false if the block is malformed.
-func headsOf(b []byte) ([]byte, bool) {
-	var n [2]uint64
-	b, ok := takeUvarints(b, n[:])
-	if !ok || n[1] > uint64(len(b)) {
-		return nil, false
-	}
-	return b[n[1]:], true
+	return joinRecords(records, b.heads, bodies, keepRecord)
 }
 
 // eachHead passes the topic, the seq, the previous seq and the time of each record in a block to the callback.
-func eachHead(b []byte, take func(id uint32, seq, prev uint64, time int64)) error {
-	heads, ok := headsOf(b)
+func eachHead(stored []byte, take func(id uint32, seq, prev uint64, time int64)) error {
+	b, _, ok := splitBlock(stored)
 	if !ok {
 		return errBlockSizes
 	}
 
 	var h head
-	for len(heads) > 0 {
+	for heads := b.heads; len(heads) > 0; {
 		if heads, ok = h.takeNext(heads); !ok {
 			return errBlockSizes
 		}

@@ -3,6 +3,7 @@ package format
 import (
 	"bytes"
 	"math/rand/v2"
+	"slices"
 	"testing"
 
 	"chorale/internal/message"
@@ -26,7 +27,7 @@ func TestBlockRoundTrip(t *testing.T) {
 				kept = message.AppendPadded(kept, r)
 			}
 		}
-		stored := new(blockEncoder).encode(records)
+		stored := encodeBlock(records).joined()
 		if got, err := decodeBlock(nil, stored, len(records), keep); err != nil || !bytes.Equal(got, kept) {
 			t.Fatalf("kept %x, error %v; want %x", got, err, kept)
 		}
@@ -39,6 +40,8 @@ func TestBlockRoundTrip(t *testing.T) {
 		}
 	})
 }
+
+func (b encodedBlock) joined() []byte { return slices.Concat(b.sizes, b.bodies, b.heads) }
 
 // TestCompressionResumes checks that payloads that don't compress keep only a few later blocks from being compressed.
 func TestCompressionResumes(t *testing.T) {
@@ -61,7 +64,7 @@ func TestCompressionResumes(t *testing.T) {
 func FuzzBlock(f *testing.F) {
 	for _, payload := range []int{0, 500} {
 		r := message.AppendPadded(nil, message.NewRecord(message.Draft{Payload: make([]byte, payload)}, 1, 2, 0, 3))
-		f.Add(new(blockEncoder).encode(bytes.Repeat(r, 2)), uint16(2*len(r)))
+		f.Add(encodeBlock(bytes.Repeat(r, 2)).joined(), uint16(2*len(r)))
 	}
 	f.Fuzz(func(t *testing.T, b []byte, size uint16) {
 		_, all := decodeBlock(nil, b, int(size), nil)

@@ -140,10 +140,12 @@ func (e *examiner) blocks(r io.ReaderAt, blocks []Block) {
 		}
 
 		if e.report.first == nil {
-			x, topics := w.describe(records)
-			x.Stored, x.Sum = b.Stored, b.Sum
 			w.projecting = b.Projected
-			w.Copy(x, stored, topics)
+			for r := range message.Records(records) {
+				w.indexRecord(r, w.topics.number(r.Topic()))
+			}
+			parts, _, _ := splitBlock(stored) // it has just been decoded
+			w.writeBlock(parts, b.Sum)
 		}
 	}
 	if e.report.first != nil {

@@ -217,18 +217,17 @@ func (g *RowGroup) write(w *Writer) {
 	}
 	sorted := g.sort(heads)
 
-	var block []byte
 	from := 0
 	for _, h := range heads {
 		to := int(g.topics[h].next)
-		block = g.writeSet(w, sorted[from:], to-from, block)
+		g.writeSet(w, sorted[from:], to-from)
 		from = to
 	}
 }
 
 // writeSet writes the blocks of a set of topics, which has the first n of the records. The later records are only
-// prefetched. It reuses a buffer, and returns it.
-func (g *RowGroup) writeSet(w *Writer, records []recordRef, n int, buffer []byte) []byte {
+// prefetched.
+func (g *RowGroup) writeSet(w *Writer, records []recordRef, n int) {
 	set := records[:n]
 	if g.merged {
 		slices.SortFunc(set, func(a, b recordRef) int { return cmp.Compare(g.seq(a), g.seq(b)) })
@@ -241,27 +240,25 @@ func (g *RowGroup) writeSet(w *Writer, records []recordRef, n int, buffer []byte
 	}
 	sliceCount := w.rule().slices(shared, bytes, n)
 
-	block := buffer[:0]
 	var sliceEnd uint64
 	for i, ref := range set {
 		later := g.record(records[min(i+prefetchAhead, len(records)-1)])
 		memory.PrefetchBytes(address(later), min(len(later), prefetchBytes))
 
-		r, seq := g.record(ref), g.seq(ref)
-		if blockEnds := seq > sliceEnd || len(block)+len(r) > BlockBytes; blockEnds && len(block) > 0 {
-			w.Add(block)
+		r := message.Record(g.record(ref))
+		isFull := int(w.open.Bytes+ref.size) > BlockBytes
+		if i > 0 && (isFull || r.Seq() > sliceEnd) {
+			w.endBlock()
 			g.yield()
-			block = block[:0]
 		}
-		if len(block) == 0 {
-			sliceEnd = g.seqs.sliceEnd(seq, sliceCount)
+		if w.open.Count == 0 {
+			sliceEnd = g.seqs.sliceEnd(r.Seq(), sliceCount)
 		}
-		block = append(block, r...)
+		w.addRecord(r[:r.Size()], ref.topic)
 	}
 
-	w.Add(block)
+	w.endBlock()
 	g.yield()
-	return block
 }
 
 func (g *RowGroup) seq(r recordRef) uint64 { return message.Record(g.record(r)).Seq() }
