@@ -27,6 +27,18 @@ func (o osFile) ReadIfCached(b []byte, off int64) bool {
 	return n == len(b)
 }
 
+// WriteBehind implements Buffered.
+func (o osFile) WriteBehind() error {
+	err := unix.SyncFileRange(int(o.Fd()), 0, 0, unix.SYNC_FILE_RANGE_WAIT_BEFORE|unix.SYNC_FILE_RANGE_WRITE)
+	switch {
+	case errors.Is(err, errors.ErrUnsupported), errors.Is(err, unix.EPERM), errors.Is(err, unix.EINTR):
+		return o.Sync() // a sandbox lacks the call or forbids it, or a signal has interrupted it
+	case err != nil: // Linux reports a lost write only once, so a later Sync would succeed
+		return &os.PathError{Op: "sync", Path: o.Name(), Err: err}
+	}
+	return nil
+}
+
 // safeHint is the largest hint that Linux follows in full on any device with default settings. It is the default of
 // read_ahead_kb.
 const safeHint = 128 << 10

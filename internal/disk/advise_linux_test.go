@@ -97,3 +97,15 @@ func TestReadAheadLoadsAllPages(t *testing.T) {
 		t.Errorf("the kernel loads %d of %d bytes", got, size)
 	}
 }
+
+// TestWriteBehindFailsLikeSync checks that the node stops after such an error, instead of writing the file again.
+func TestWriteBehindFailsLikeSync(t *testing.T) {
+	f := must.Get(OS(t.TempDir()).Create("a"))
+	must.Get(f.Write(make([]byte, PieceBytes)))
+	must.OK(t, WriteBehind(f))
+
+	must.OK(t, f.Close())
+	if err := WriteBehind(f); !IsFailedSync(err) {
+		t.Errorf("got %v, want a failed sync", err)
+	}
+}

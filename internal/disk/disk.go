@@ -101,8 +101,9 @@ func WriteBytes(fsys FS, dir, name string, b []byte) error {
 	})
 }
 
-// writers lets WriteSynced reuse its buffers, because many files are much smaller than a buffer.
-var writers = sync.Pool{New: func() any { return bufio.NewWriterSize(nil, 64<<10) }}
+// writers lets WriteSynced reuse its buffers, because many files are much smaller than a buffer. Linux caches a large
+// write in large pages, which costs less per byte.
+var writers = sync.Pool{New: func() any { return bufio.NewWriterSize(nil, 256<<10) }}
 
 // WriteSynced creates a file and syncs its contents. It doesn't sync the directory, so a crash can still lose the file.
 func WriteSynced(fsys FS, name string, write func(io.Writer) error) (err error) {
@@ -117,7 +118,7 @@ func WriteSynced(fsys FS, name string, write func(io.Writer) error) (err error) 
 		w.Reset(nil)
 		writers.Put(w)
 	}()
-	w.Reset(InPieces(f, f.Sync))
+	w.Reset(InPieces(f, syncBehind(f)))
 
 	if err := write(w); err != nil {
 		return err
@@ -134,6 +135,36 @@ const PieceBytes = 2 << 20
 // InPieces returns a writer that calls sync whenever it has written PieceBytes to w. Use it for large files. A sync of
 // the Raft log waits behind all other writes to the device, so syncing a large file at once would stall publishers.
 func InPieces(w io.Writer, sync func() error) io.Writer { return &pieceWriter{w: w, sync: sync} }
+
+// piecesPerSync is how many pieces syncBehind lets pass between two real syncs.
+const piecesPerSync = 8
+
+// syncBehind returns a callback for InPieces with which the device takes one piece while the caller produces the next.
+// Some file systems ignore WriteBehind, so it also syncs from time to time.
+func syncBehind(f File) func() error {
+	pieces := 0
+	return func() error {
+		if pieces++; pieces%piecesPerSync == 0 {
+			return f.Sync()
+		}
+		return WriteBehind(f)
+	}
+}
+
+// Buffered is a File that can go to its device in the background.
+type Buffered interface {
+	// WriteBehind implements the function WriteBehind.
+	WriteBehind() error
+}
+
+// WriteBehind waits until the device has taken what the previous call has sent, and starts to send it all newer bytes.
+// That makes nothing durable, but an error means the same as one of Sync. A file that isn't Buffered is synced instead.
+func WriteBehind(f File) error {
+	if x, ok := f.(Buffered); ok {
+		return x.WriteBehind()
+	}
+	return f.Sync()
+}
 
 type pieceWriter struct {
 	w        io.Writer

@@ -7,6 +7,8 @@ import (
 	"slices"
 	"syscall"
 	"testing"
+
+	"chorale/internal/must"
 )
 
 func TestInPieces(t *testing.T) {
@@ -40,5 +42,50 @@ func TestFailedPiece(t *testing.T) {
 	})
 	if !errors.Is(err, syscall.EIO) {
 		t.Errorf("got %v, want the error of the first sync", err)
+	}
+}
+
+// bufferingFS has one file, which is Buffered. It records at which sizes the file was synced.
+type bufferingFS struct {
+	FS
+	File
+	behind, synced []int64
+	failure        error // of the first WriteBehind
+}
+
+func (b *bufferingFS) Create(name string) (_ File, err error) {
+	b.File, err = b.FS.Create(name)
+	return b, err
+}
+
+func (b *bufferingFS) pieces() int64 { return must.Get(b.Size()) / PieceBytes }
+
+func (b *bufferingFS) Sync() error {
+	b.synced = append(b.synced, b.pieces())
+	return nil
+}
+
+func (b *bufferingFS) WriteBehind() (err error) {
+	b.behind = append(b.behind, b.pieces())
+	err, b.failure = b.failure, nil
+	return err
+}
+
+func writePieces(fsys FS, n int) error {
+	return WriteSynced(fsys, "large", func(w io.Writer) error {
+		_, _ = w.Write(make([]byte, n*PieceBytes))
+		return nil
+	})
+}
+
+// TestWriteBehind checks that a large file is still synced, also at its end, and that no error is lost.
+func TestWriteBehind(t *testing.T) {
+	fsys := &bufferingFS{FS: NewMem(1)}
+	must.OK(t, writePieces(fsys, 10))
+	must.Equal(t, fsys.behind, []int64{1, 2, 3, 4, 5, 6, 7, 9, 10})
+	must.Equal(t, fsys.synced, []int64{8, 10})
+
+	if err := writePieces(&bufferingFS{FS: NewMem(1), failure: syscall.EIO}, 3); !errors.Is(err, syscall.EIO) {
+		t.Errorf("got %v, want the error of the first piece", err)
 	}
 }

@@ -228,6 +228,12 @@ func (f watchedFile) Sync() error {
 	return f.File.Sync()
 }
 
+// WriteBehind implements disk.Buffered.
+func (f watchedFile) WriteBehind() error {
+	defer f.watchdog.Begin("syncing " + f.name)()
+	return disk.WriteBehind(f.File)
+}
+
 // ReadAt implements disk.File.
 func (f watchedFile) ReadAt(b []byte, off int64) (int, error) {
 	defer f.watchdog.BeginRead("reading", f.name).End()
