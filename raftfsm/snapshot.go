@@ -91,7 +91,12 @@ func (s *snapshot) Persist(sink raft.SnapshotSink) error {
 }
 
 // Release implements raft.FSMSnapshot.
-func (s *snapshot) Release() { *s = snapshot{} }
+func (s *snapshot) Release() {
+	for _, t := range s.memtables {
+		t.Release()
+	}
+	*s = snapshot{}
+}
 
 // savedState is the State section of a snapshot, encoded as JSON. Topics, producers, files and messages have
 // their own sections, because there can be many of them.

@@ -25,6 +25,22 @@ func (h *History) SetTarget(bytes int64) { h.target = min(bytes, maxTarget) }
 
 // Append copies a record, which must have the next seq. Readers see it after Publish.
 func (h *History) Append(r message.Record) {
+	if r.Seq() != h.next {
+		panic(fmt.Sprintf("segments: seq %d is appended, want %d", r.Seq(), h.next))
+	}
+	h.append(r, r.Time())
+}
+
+// Stamp is like Append, for a record of a batch. It stamps the copy with the next seq and the arguments, and returns
+// it. The result is valid until the memtable is sealed.
+func (h *History) Stamp(r message.Record, topic uint32, prev uint64, time int64) message.Record {
+	seq := h.next
+	r = h.append(r, time)
+	r.Stamp(topic, seq, prev, time)
+	return r
+}
+
+func (h *History) append(r message.Record, time int64) message.Record {
 	if h.open == nil {
 		h.created++
 		h.open = newMemtable(h.created, h.next)
@@ -33,8 +49,8 @@ func (h *History) Append(r message.Record) {
 		h.mu.Unlock()
 	}
 
-	h.open.append(r)
 	h.next++
+	return h.open.append(r, time)
 }
 
 // Publish makes appended records visible to readers.
@@ -172,15 +188,25 @@ func (h *History) warn(err error) {
 type Memtable struct {
 	First, Last uint64
 	Sealed      bool
-	Chunks      [][]byte // padded records; immutable
+	Chunks      [][]byte // padded records; immutable, and valid until Release
 	// Name returns the name of a topic in a sealed memtable, even if the topic is forgotten by now.
 	Name func(topic uint32) string
+
+	acquired *memtable
 }
+
+// Release lets the history reuse the memory of t.Chunks. Call it at most once.
+func (t Memtable) Release() { t.acquired.release() }
 
 // Pending returns the memtables, oldest first, for a snapshot. It doesn't copy the messages.
 func (h *History) Pending() (out []Memtable) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
 	for _, m := range h.view.Load().memtables {
-		out = append(out, Memtable{First: m.first, Last: m.last(), Sealed: m.sealed, Chunks: m.records(), Name: m.name})
+		m.acquire() // it succeeds, because the view can't change
+		out = append(out, Memtable{
+			First: m.first, Last: m.last(), Sealed: m.sealed, Chunks: m.records(), Name: m.name, acquired: m,
+		})
 	}
 	return out
 }

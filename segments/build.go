@@ -114,6 +114,7 @@ func (h *History) beginBuild(allowed int) *memtable {
 		h.wake.Notify() // each signal wakes only one builder
 	}
 	h.writing[free[0].first] = true
+	free[0].acquire() // it succeeds, because the view can't change
 	return free[0]
 }
 
@@ -121,6 +122,7 @@ func (h *History) endBuild(m *memtable) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	delete(h.writing, m.first)
+	m.release()
 }
 
 // countDue returns how many memtables are due, including those that are being written.

@@ -36,6 +36,12 @@ func (h *History) change(edit func(v *view)) {
 	edit(v)
 
 	h.view.Store(v)
+	for _, m := range old.memtables {
+		if !slices.Contains(v.memtables, m) {
+			m.release()
+		}
+	}
+
 	close(h.changed)
 	h.changed = make(chan struct{})
 	h.checkStates(old)

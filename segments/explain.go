@@ -34,7 +34,7 @@ func (r *Reader) Explain(trims TrimPoints, until uint64, take func(Plan) error) 
 	for until = min(until, r.h.End()); r.pos < until; {
 		p, err := r.plan(trims, until)
 		if errors.Is(err, files.ErrDropped) {
-			continue // the file has left the manifest; retry with the new view
+			continue // a file or a memtable has left the view; retry with the new view
 		}
 		if err != nil {
 			return err
@@ -57,6 +57,10 @@ func (r *Reader) plan(trims TrimPoints, until uint64) (Plan, error) {
 	}
 
 	if m, last := v.memtableAt(next, end); m != nil && next <= end {
+		if !m.acquire() {
+			return Plan{}, files.ErrDropped
+		}
+		defer m.release()
 		return r.count(m, trims, min(last, until)), nil
 	}
 	if next > end || v.manifest.Find(next) == len(v.files) {

@@ -109,9 +109,9 @@ type Options struct {
 	CheckStates func(error)
 }
 
-// History is the stream on one node. Only the goroutine that applies the log may call SetTarget, Append, Publish,
-// the Cut methods, Install, InstallObjectEdit, Pending and Restore. Only one goroutine may call Build. All other
-// methods are safe for concurrent use.
+// History is the stream on one node. Only the goroutine that applies the log may call SetTarget, Append, Stamp,
+// Publish, the Cut methods, Install, InstallObjectEdit, Pending and Restore. Only one goroutine may call Build. All
+// other methods are safe for concurrent use.
 type History struct {
 	o       Options
 	scanner scan.Scanner

@@ -1,7 +1,6 @@
 package segments
 
 import (
-	"fmt"
 	"slices"
 	"sort"
 	"sync/atomic"
@@ -10,11 +9,12 @@ import (
 )
 
 // memtable holds consecutive messages until the manifest has their file. One goroutine appends. Readers take
-// no lock, but may only read up to the published seq (History.End).
+// no lock, but may only read up to the published seq (History.End), and must acquire the memtable; see chunks.go.
 type memtable struct {
 	serial uint64 // number of the memtable, from 1
 	first  uint64
 	chunks atomic.Pointer[[]chunk]
+	users  atomic.Int64
 
 	// Only the appending goroutine accesses these fields until the memtable is sealed. After that, they never change.
 	count               uint64
@@ -37,41 +37,37 @@ type chunk struct {
 	used  int // set when the next chunk is added
 }
 
-// Sizes of chunks. Each is twice as large as the one before, up to lastChunkBytes.
-const firstChunkBytes, lastChunkBytes = 16 << 10, 1 << 20
-
 func newMemtable(serial, first uint64) *memtable {
 	m := &memtable{serial: serial, first: first}
 	m.chunks.Store(new([]chunk))
+	m.users.Store(1) // the view
 	return m
 }
 
-func (m *memtable) append(r message.Record) {
-	if want := m.first + m.count; r.Seq() != want {
-		panic(fmt.Sprintf("segments: seq %d is appended, want %d", r.Seq(), want))
-	}
-
+// append copies the next record, whose message has the given time. It returns the copy.
+func (m *memtable) append(r message.Record, time int64) message.Record {
 	n := message.Stride(len(r))
 	chunks := *m.chunks.Load()
 	if len(chunks) == 0 || m.used+n > len(chunks[len(chunks)-1].bytes) {
-		chunks = m.grow(r.Seq(), n)
+		chunks = m.grow(m.first+m.count, n)
 	}
-	copy(chunks[len(chunks)-1].bytes[m.used:], r)
+	copied := chunks[len(chunks)-1].bytes[m.used:][:len(r)]
+	copy(copied, r)
 
 	if m.count == 0 {
-		m.firstTime = r.Time()
+		m.firstTime = time
 	}
-	m.lastTime = r.Time()
+	m.lastTime = time
 	m.used += n
 	m.bytes += int64(n)
 	m.count++
+	return copied
 }
 
 // grow adds a chunk of at least n bytes, and returns all chunks.
 func (m *memtable) grow(first uint64, n int) []chunk {
 	old := *m.chunks.Load()
-	size := max(n, min(firstChunkBytes<<min(len(old), 6), lastChunkBytes))
-	chunks := slices.Concat(old, []chunk{{first: first, bytes: make([]byte, size)}})
+	chunks := slices.Concat(old, []chunk{{first: first, bytes: newChunk(len(old), n)}})
 	if len(old) > 0 {
 		chunks[len(old)-1].used = m.used
 	}

@@ -15,7 +15,7 @@ func TestAppendDoesNotAllocate(t *testing.T) {
 	r := message.NewRecord(message.Draft{Payload: []byte("x")}, 0, 1, 0, 0)
 	n := testing.AllocsPerRun(1000, func() { // the average is rounded down, so new chunks don't count
 		r.Stamp(0, m.first+m.count, 0, 0)
-		m.append(r)
+		m.append(r, r.Time())
 	})
 	if n > 0 {
 		t.Errorf("%v allocations per message", n)

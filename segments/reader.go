@@ -184,6 +184,10 @@ func (r *Reader) step(out *scan.Output) (int64, error) {
 	}
 
 	if m, last := v.memtableAt(next, end); m != nil {
+		if !m.acquire() {
+			return 1, nil // the next step uses a newer view
+		}
+		defer m.release()
 		return r.stepMemory(out, m, last)
 	}
 	if v.manifest.Find(next) == len(v.files) {

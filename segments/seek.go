@@ -35,7 +35,10 @@ func (h *History) SeekTimeBetween(t int64) (low, high uint64, examined int64, er
 			return 0, 0, q.BytesExamined, fmt.Errorf("%w: a snapshot of the state is being installed", ErrNotHere)
 		}
 
-		if after, ok := v.seekMemtables(t, end); ok {
+		switch after, found, err := v.seekMemtables(t, end); {
+		case err != nil:
+			continue // try again with the new view
+		case found:
 			return after, after, q.BytesExamined, nil
 		}
 
@@ -64,8 +67,8 @@ func (h *History) SeekTimeBetween(t int64) (low, high uint64, examined int64, er
 }
 
 // seekMemtables is like SeekTime, but only searches the memtables. It returns false if they have no message before time
-// t.
-func (v *view) seekMemtables(t int64, end uint64) (after uint64, ok bool) {
+// t. The error is files.ErrDropped.
+func (v *view) seekMemtables(t int64, end uint64) (after uint64, found bool, err error) {
 	for i, m := range slices.Backward(v.memtables) {
 		if m.first > end {
 			continue
@@ -74,11 +77,17 @@ func (v *view) seekMemtables(t int64, end uint64) (after uint64, ok bool) {
 		if i+1 < len(v.memtables) {
 			last = min(end, v.memtables[i+1].first-1)
 		}
-		if after := m.seekTime(t, last); after >= m.first {
-			return after, true
+
+		if !m.acquire() {
+			return 0, false, files.ErrDropped
+		}
+		after := m.seekTime(t, last)
+		m.release()
+		if after >= m.first {
+			return after, true, nil
 		}
 	}
-	return 0, false
+	return 0, false, nil
 }
 
 // readable returns the files of the range that f belongs to. If one is missing, readable falls back to the ranges from

@@ -103,6 +103,10 @@ func (s *ValueSearch) step() error {
 
 	end, v := s.r.h.visible()
 	if m, _ := v.memtableAt(s.pos, end); m != nil && s.pos <= end {
+		if !m.acquire() {
+			return files.ErrDropped
+		}
+		defer m.release()
 		s.searchChunk(m)
 		return nil
 	}

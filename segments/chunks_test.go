@@ -1,0 +1,121 @@
+package segments
+
+import (
+	"bytes"
+	"errors"
+	"slices"
+	"testing"
+
+	"chorale/internal/disk"
+	"chorale/internal/must"
+	"chorale/internal/topic"
+	"chorale/segments/files"
+)
+
+// publishAndBuild fills a memtable of several chunks, and lets it leave the view.
+func (s *stream) publishAndBuild(t *testing.T, fill byte) {
+	s.fill = fill
+	s.entry(100, func() (string, int) { return "a", 1001 })
+	must.OK(t, s.log.Cut())
+	s.build(t)
+}
+
+// TestSnapshotKeepsItsChunks lets later memtables look for memory while a snapshot is being written.
+func TestSnapshotKeepsItsChunks(t *testing.T) {
+	s := newStream(t, disk.NewMem(1))
+	s.entry(100, func() (string, int) { return "a", 1000 })
+	m := s.log.open
+	pending := s.log.Pending()[0]
+	want := slices.Concat(pending.Chunks...)
+
+	for fill := range byte(20) {
+		s.publishAndBuild(t, fill+1)
+	}
+	if !bytes.Equal(slices.Concat(pending.Chunks...), want) {
+		t.Error("the records of the snapshot have changed")
+	}
+
+	pending.Release()
+	if m.acquire() {
+		t.Error("the memtable still has a user")
+	}
+}
+
+// TestReadersReleaseMemtables checks that no kind of read keeps memory from being reused, or lets go of it too early.
+func TestReadersReleaseMemtables(t *testing.T) {
+	s := newStream(t, disk.NewMem(1))
+	s.entry(100, func() (string, int) { return "a", 1000 })
+	m, old := s.log.open, s.log.view.Load()
+
+	s.expect(t, 0, 5000, "**")
+	_, _, err := s.log.SeekTime(s.time)
+	must.OK(t, err)
+	must.OK(t, s.log.Explain(s.selection(t), TrimPoints{}, 0, 100, func(Plan) error { return nil }))
+	must.OK(t, s.searchValues(t).Continue())
+	must.Equal(t, m.users.Load(), 1)
+
+	s.publishAndBuild(t, 1)
+	must.Equal(t, m.users.Load(), 0)
+
+	// A reader may have loaded the view just before.
+	s.log.view.Store(old)
+	r := s.log.NewReader(s.selection(t), 0)
+	if n, err := r.step(nil); n == 0 || err != nil || r.pos != 0 {
+		t.Errorf("a step returns %d and %v at seq %d, want another step at 0", n, err, r.pos)
+	}
+	_, _, seekErr := old.seekMemtables(s.time, 100)
+	_, explainErr := r.plan(TrimPoints{}, 100)
+	for _, err := range []error{seekErr, explainErr, s.searchValues(t).step()} {
+		if !errors.Is(err, files.ErrDropped) {
+			t.Errorf("got %v, want ErrDropped", err)
+		}
+	}
+}
+
+// TestReusedChunksAreClean checks that a memtable has nothing of earlier messages, which may be erased by now.
+func TestReusedChunksAreClean(t *testing.T) {
+	const secret = 0xEE
+	s := newStream(t, disk.NewMem(1))
+	seen, reused := map[*byte]bool{}, 0
+	for range 50 { // a pool may drop what it gets
+		s.fill = 0
+		s.entry(20, func() (string, int) { return "a", 1001 })
+		for _, c := range *s.log.open.chunks.Load() {
+			if bytes.Contains(c.bytes, bytes.Repeat([]byte{secret}, 7)) {
+				t.Fatal("a chunk has the payload of an earlier memtable")
+			}
+			if seen[&c.bytes[0]] {
+				reused++
+			}
+			seen[&c.bytes[0]] = true
+		}
+		s.publishAndBuild(t, secret)
+	}
+
+	if reused == 0 {
+		t.Error("no chunk was reused")
+	}
+	s.expect(t, 0, 1<<20, "**")
+}
+
+// TestRecordsOfAnySize puts records beside the limits of chunks, and checks that the next memtable gets usual ones.
+func TestRecordsOfAnySize(t *testing.T) {
+	s := newStream(t, disk.NewMem(1))
+	for _, size := range []int{firstChunkBytes - 41, firstChunkBytes - 40, 3 << 20} {
+		s.entry(2, func() (string, int) { return "a", size })
+		s.expect(t, 0, 1<<20, "**")
+		s.publishAndBuild(t, 1)
+
+		s.entry(1, func() (string, int) { return "a", 1 })
+		must.Equal(t, s.log.open.memoryBytes(), firstChunkBytes)
+		s.publishAndBuild(t, 2)
+	}
+}
+
+func (s *stream) selection(t *testing.T) *topic.Selection {
+	return topic.NewSelection(s.table, filters(t, "**"))
+}
+
+func (s *stream) searchValues(t *testing.T) *ValueSearch {
+	return s.log.NewValueSearch(s.selection(t), Owner{}, 0, 100, map[uint32]uint64{0: 0})
+}
