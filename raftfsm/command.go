@@ -1,6 +1,7 @@
 package raftfsm
 
 import (
+	"bytes"
 	"encoding/binary"
 	"errors"
 	"fmt"
@@ -112,18 +113,9 @@ func EncodePublish(now Clock, batches [][]byte) []byte {
 		panic(fmt.Sprintf("raftfsm: an entry of %d batches, at most %d are allowed", len(batches), MaxBatches))
 	}
 
-	n := publishHeadBytes
-	for _, b := range batches {
-		n += len(b)
-	}
-
-	b := appendEntryHead(make([]byte, 0, n), kindPublish)
-	b = now.append(b)
-	b = binary.LittleEndian.AppendUint32(b, uint32(len(batches)))
-	for _, batch := range batches {
-		b = append(b, batch...)
-	}
-	return b
+	head := now.append(appendEntryHead(make([]byte, 0, publishHeadBytes), kindPublish))
+	head = binary.LittleEndian.AppendUint32(head, uint32(len(batches)))
+	return bytes.Join(append([][]byte{head}, batches...), nil) // unlike make, it doesn't zero the memory first
 }
 
 // OnlyClosesTime reports whether an entry is a publish without batches.

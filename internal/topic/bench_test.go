@@ -85,7 +85,7 @@ func BenchmarkLookup(b *testing.B) {
 			ids[i], _ = table.Lookup(unsafe.String(unsafe.SliceData(name), len(name)))
 		}
 	}))
-	b.Run("all", run(func(names [][]byte) { table.LookupAll(names, ids) }))
+	b.Run("all", run(func(names [][]byte) { table.View().LookupAll(names, ids) }))
 }
 
 // BenchmarkSelect measures what a subscription does before its first message.

@@ -73,7 +73,7 @@ func (x *index) find(hash uint64, same func(id uint32) bool) (id uint32, ok bool
 }
 
 // guess returns the first id that find would try, or a value that isn't an id.
-// Table.LookupAll uses it to warm the CPU cache before the real lookups.
+// View.LookupAll uses it to warm the CPU cache before the real lookups.
 func (x *index) guess(hash uint64) uint32 {
 	if slots := x.shard(hash).slots.Load(); slots != nil {
 		return (*slots)[home(hash, len(*slots))].Load() - 1

@@ -149,7 +149,7 @@ func TestTableAgainstModel(t *testing.T) {
 					many = append(many, []byte(n))
 				}
 				found := make([]uint32, len(many))
-				table.LookupAll(many, found)
+				table.View().LookupAll(many, found)
 				for i, n := range many {
 					if want, known := ids[string(n)]; known && found[i] != want || !known && found[i] != Unknown {
 						t.Fatalf("look %q up: %d, want %d %v", n, found[i], want, known)

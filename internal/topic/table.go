@@ -231,8 +231,8 @@ func (v *View) Len() uint32 { return v.topics.bound.Load() }
 //
 // In a large table, each step of a lookup is a cache miss. So the first two loops only warm the CPU cache with the
 // slots, entries and names of all topics, which lets the misses overlap. The third loop does the real lookups.
-func (t *Table) LookupAll(names [][]byte, ids []uint32) {
-	d := &t.View().topics
+func (v *View) LookupAll(names [][]byte, ids []uint32) {
+	d := &v.topics
 	for i, name := range names {
 		ids[i] = d.index.guess(d.index.hash(borrow(name)))
 	}

@@ -146,7 +146,7 @@ func TestNoAllocations(t *testing.T) {
 	for name, f := range map[string]func(){
 		"intern a known name": func() { table.Intern(names[5]) },
 		"lookup":              func() { table.Lookup(text) },
-		"lookup of all":       func() { table.LookupAll(names, ids) },
+		"lookup of all":       func() { table.View().LookupAll(names, ids) },
 		"match a name":        func() { filters.Match(text) },
 		"match an id":         func() { s.Match(5) },
 		"partitions":          func() { s.Partitions() },
