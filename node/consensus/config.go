@@ -19,6 +19,7 @@ func DefaultConfig() *raft.Config {
 	c.LeaderLeaseTimeout = 700 * time.Millisecond
 	c.CommitTimeout = 100 * time.Millisecond
 	c.MaxAppendEntries = maxAppendEntries
+	c.BatchApplyCh = true // the entries that are proposed during a sync share the next one
 	c.NoLegacyTelemetry = true
 
 	// Node.takeSnapshots triggers most snapshots, by size. Raft's threshold only matters if entries are very small.

@@ -2,11 +2,13 @@ package consensus
 
 import (
 	"errors"
+	"reflect"
 	"syscall"
 	"testing"
 	"testing/synctest"
 	"time"
 
+	"chorale/internal/must"
 	"chorale/node/status/failure"
 	"chorale/raftfsm"
 
@@ -55,20 +57,19 @@ func TestShutdownAnswersChanges(t *testing.T) {
 	}
 }
 
-// lostFuture gets no answer before the test ends. A real one would leave a goroutine behind, which synctest forbids.
-type lostFuture struct{ t *testing.T }
-
-func (f lostFuture) Error() error {
-	<-f.t.Context().Done()
-	return f.t.Context().Err()
-}
-
+// TestShutdownAnswersProposals gives Raft entries after it has stopped. It buffers some, and never answers them.
 func TestShutdownAnswersProposals(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := startNodes(t, 1)[0]
+		must.OK(t, n.running().Shutdown().Error())
+		lost := n.running().Barrier(0)
+		for !reflect.Indirect(reflect.ValueOf(lost)).FieldByName("errCh").IsValid() { // Raft has refused it at once
+			lost = n.running().Barrier(0)
+		}
+
 		var got error
 		done := func(_ []raftfsm.Outcome, _ raftfsm.Result, err error) { got = err }
-		n.committer.flying <- flight{future: lostFuture{t}, proposals: []proposal{{done: done}}}
+		n.committer.flying <- flight{future: lost, proposals: []proposal{{done: done}}}
 
 		n.stop()
 		if !errors.Is(got, failure.ErrUnknown) {
