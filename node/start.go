@@ -160,7 +160,7 @@ func (p *process) openAdmission() error {
 	return nil
 }
 
-func (p *process) openReplica(snapshots raft.SnapshotStore, transport *raft.NetworkTransport) (err error) {
+func (p *process) openReplica(snapshots raft.SnapshotStore, transport *handshake.Transport) (err error) {
 	id := p.dir.Identity()
 	site, err := disk.Site(p.config.Dir)
 	if err != nil {

@@ -143,7 +143,7 @@ type process struct {
 	host        *wire.Host
 	self        handshake.Node
 	layer       *handshake.Layer
-	transport   *raft.NetworkTransport
+	transport   *handshake.Transport
 	peers       *peers.Peers
 	service     *service.Service
 	server      *rpc.Server

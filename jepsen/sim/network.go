@@ -80,7 +80,7 @@ func (d directory) ServerAddr(id raft.ServerID) (raft.ServerAddress, error) {
 // transport wraps Raft's transport to record an event when a snapshot was installed, and for a
 // transferDrill.
 type transport struct {
-	*raft.NetworkTransport
+	*handshake.Transport
 	c *cluster
 }
 
@@ -90,7 +90,7 @@ func (t transport) InstallSnapshot(
 	data io.Reader,
 ) error {
 	step := func() { t.c.transferStep(snapshotTransfer, string(q.ID)) }
-	err := t.NetworkTransport.InstallSnapshot(id, to, q, a, stepReader{data, step})
+	err := t.Transport.InstallSnapshot(id, to, q, a, stepReader{data, step})
 	t.c.sawIf(err == nil && a.Success, "a snapshot was sent")
 	return err
 }

@@ -59,7 +59,7 @@ func (c slowReader) Read(b []byte) (int, error) {
 
 // linked has the transports of two nodes. It lives in a synctest bubble.
 type linked struct {
-	leader, follower *raft.NetworkTransport
+	leader, follower *Transport
 	link             *slowLink
 }
 
@@ -69,7 +69,7 @@ var followerAddress = Address("follower", "host:1")
 
 func newLinked(t *testing.T, bytesPerSecond int) linked {
 	link := &slowLink{bytesPerSecond: bytesPerSecond, accepted: make(chan net.Conn)}
-	start := func(id raft.ServerID, l net.Listener) *raft.NetworkTransport {
+	start := func(id raft.ServerID, l net.Listener) *Transport {
 		transport := NewTransport(&Layer{
 			Listener: l, Connect: link.connect, Log: hclog.NewNullLogger(),
 			Node: Node{
