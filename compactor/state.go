@@ -172,3 +172,6 @@ type Pressure struct {
 	WaitReason    string `json:",omitempty"`
 	WaitingRanges int    `json:",omitzero"`
 }
+
+// Busy reports whether another job will be due when the active one ends.
+func (p Pressure) Busy() bool { return p.Urgent || p.Segments >= 2*DefaultSettings().FanOut }

@@ -5,42 +5,45 @@ import (
 	"sync/atomic"
 
 	"chorale/internal/disk"
-	"chorale/segments"
 )
 
-// Each new segment uses publishWeight times its size of a job's rate. So a job stands still while segments arrive at
-// 1/publishWeight of that rate, or faster.
-const publishWeight = 4
+const (
+	// Each published byte uses publishWeight bytes of a job's rate. So a job stands still while messages arrive at
+	// 1/publishWeight of that rate, or faster. The size of their files would be the wrong measure: payloads that
+	// compress well make small files, but need the processors most.
+	publishWeight = 4
+	// chargedBytes is how many published bytes count at a time. The rest is forgiven, so a burst leaves no debt to wait
+	// for, and a job soon notices that it has become urgent.
+	chargedBytes = 1 << 20
+)
 
 // Throttle paces all jobs of a node. They share a rate with publishers, who go first. So a burst of messages doesn't
 // compete with merges, and these catch up afterwards. If the backlog has grown large, there is no limit. A Throttle is
 // safe for concurrent use.
 type Throttle struct {
-	limiter  disk.Limiter
-	urgent   func() bool
-	manifest func() segments.Manifest
-	charged  atomic.Uint64 // end of the newest segment that has used the rate
+	limiter   disk.Limiter
+	urgent    func() bool
+	published func() int64
+	charged   atomic.Int64 // the part of the published bytes that has used the rate
 }
 
 // NewThrottle returns a throttle for a rate in bytes per second, where 0 means no limit. The callbacks return
-// Pressure.Urgent and the current manifest.
-func NewThrottle(rate int64, urgent func() bool, manifest func() segments.Manifest) *Throttle {
-	return &Throttle{limiter: disk.NewLimiter(rate), urgent: urgent, manifest: manifest}
+// Pressure.Urgent, and how many bytes have ever been published.
+func NewThrottle(rate int64, urgent func() bool, published func() int64) *Throttle {
+	return &Throttle{limiter: disk.NewLimiter(rate), urgent: urgent, published: published}
 }
 
-// BeginJob must be called when a job starts. The job doesn't wait for the segments that were written before.
-func (t *Throttle) BeginJob() { t.charged.Store(t.manifest().End()) }
+// BeginJob must be called when a job starts. The job doesn't wait for the messages that were published before.
+func (t *Throttle) BeginJob() { t.charged.Store(t.published()) }
 
 // Wait blocks until a job may read or write this many bytes. It implements Pace, and fails only if ctx ends.
 func (t *Throttle) Wait(ctx context.Context, bytes int64) error {
 	for !t.urgent() {
-		m := t.manifest()
-		if t.charged.Swap(m.End()) == m.End() || len(m.Files) == 0 {
+		charged, published := t.charged.Load(), t.published()
+		if published-charged < chargedBytes || !t.charged.CompareAndSwap(charged, published) {
 			return t.limiter.Wait(ctx, bytes)
 		}
-
-		// Only the newest segment counts, so that a burst leaves no debt to wait for.
-		if err := t.limiter.Wait(ctx, publishWeight*m.Files[len(m.Files)-1].Bytes); err != nil {
+		if err := t.limiter.Wait(ctx, publishWeight*chargedBytes); err != nil {
 			return err
 		}
 	}

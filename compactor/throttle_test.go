@@ -5,35 +5,32 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
-
-	"chorale/segments"
 )
 
-// TestThrottle copies 64 MiB at a rate of 64 MiB/s, while segments of 1 MiB arrive. The clock is simulated.
+// TestThrottle copies 64 MiB at a rate of 64 MiB/s, while messages arrive. The clock is simulated.
 func TestThrottle(t *testing.T) {
+	const never = time.Hour
 	for _, c := range []struct {
-		name              string
-		backlog, segments int
-		perSecond         int // segments
-		least, most       time.Duration
+		name               string
+		mibPerSecond       float64
+		loadEnds, urgentAt time.Duration
+		least, most        time.Duration
 	}{
-		{"idle", 32, 0, 1, time.Second, time.Second},
-		{"light load", 32, 1000, 2, 1100 * time.Millisecond, 1200 * time.Millisecond},
-		{"a burst of 2 s goes first", 32, 64, 32, 2900 * time.Millisecond, 3200 * time.Millisecond},
-		{"a long burst doesn't", 32, 1000, 32, 3 * time.Second, 3200 * time.Millisecond},
-		{"far behind", 129, 0, 1, 0, 0},
+		{"idle", 0, never, never, time.Second, time.Second},
+		{"light load", 2, never, never, 1100 * time.Millisecond, 1200 * time.Millisecond},
+		{"a burst of 2 s goes first", 32, 2 * time.Second, never, 2900 * time.Millisecond, 3200 * time.Millisecond},
+		{"a faster one leaves no debt", 900, 2 * time.Second, never, 2900 * time.Millisecond, 3200 * time.Millisecond},
+		{"an urgent job begins soon", 900, never, 3100 * time.Millisecond, 3100 * time.Millisecond, 3200 * time.Millisecond},
+		{"far behind", 0, never, 0, 0, 0},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				begin := time.Now()
-				manifest := func() (m segments.Manifest) {
-					for i := range uint64(min(int(time.Since(begin).Seconds()*float64(c.perSecond)), c.segments)) {
-						m.Files = append(m.Files, segments.FileMeta{First: i + 1, Last: i + 1, Bytes: mib})
-					}
-					return m
+				published := func() int64 {
+					return 1<<40 + int64(min(time.Since(begin), c.loadEnds).Seconds()*c.mibPerSecond*mib)
 				}
-				urgent := func() bool { return c.backlog+len(manifest().Files) > 128 }
-				throttle := NewThrottle(64*mib, urgent, manifest)
+				urgent := func() bool { return time.Since(begin) >= c.urgentAt }
+				throttle := NewThrottle(64*mib, urgent, published)
 				throttle.BeginJob()
 				for range 64 {
 					if err := throttle.Wait(t.Context(), mib); err != nil {
@@ -51,7 +48,7 @@ func TestThrottle(t *testing.T) {
 // TestJobsShareTheRate lets two jobs copy 64 MiB each, at a rate of 64 MiB/s.
 func TestJobsShareTheRate(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		throttle := NewThrottle(64*mib, func() bool { return false }, func() (m segments.Manifest) { return m })
+		throttle := NewThrottle(64*mib, func() bool { return false }, func() int64 { return 0 })
 		begin := time.Now()
 
 		var jobs sync.WaitGroup

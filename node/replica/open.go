@@ -291,6 +291,7 @@ func (r *Replica) createDuties() {
 		Builds:         r.builds,
 		Admission:      r.env.Admission,
 		Rate:           s.CompactRate,
+		HeapBytes:      s.HeapBytes,
 		StoreFails:     func() bool { return r.cold != nil && r.cold.Stats().Problem != "" },
 		MayDeleteFiles: r.mayDeleteFiles.Done(),
 		CaughtUp:       r.caughtUp.Done(),

@@ -35,8 +35,12 @@ const repairWait = time.Minute
 const repairRetry = 2 * time.Second
 
 // A job writes one store at a time for every processorsPerStore processors. The others are left to publishers and
-// readers.
-const processorsPerStore = 4
+// readers. If further jobs are due, it takes every busyProcessorsPerStore, and at least two stores: one is then written
+// while the other waits for the disk.
+const processorsPerStore, busyProcessorsPerStore = 4, 2
+
+// heapPerStore is how much of its heap a node needs for each store of such a job.
+const heapPerStore = 256 << 20
 
 // maxBuilds is how many jobs a node builds at a time: a long one, and one that overtakes it.
 const maxBuilds = 2
@@ -51,6 +55,8 @@ type Builder struct {
 	Builds *Builds
 	// Rate limits the bytes per second that all jobs together read, unless compaction has fallen behind.
 	Rate int64
+	// HeapBytes is the memory that the node has besides its tip.
+	HeapBytes int64
 	// Admission lets other work go first, such as a crowd that recovers.
 	Admission *admission.Queue
 	// MayDeleteFiles is closed when the node may delete leftover files. CaughtUp is closed when it may run jobs.
@@ -77,7 +83,7 @@ func (b *Builder) Run(ctx context.Context) error {
 	}
 	wait.For(ctx, b.CaughtUp)
 
-	b.throttle = compactor.NewThrottle(b.Rate, b.Pressure.Urgent, b.History.Manifest)
+	b.throttle = compactor.NewThrottle(b.Rate, b.Pressure.Urgent, b.State.LogBytes)
 	group, ctx := errgroup.WithContext(ctx)
 	group.Go(func() error { return b.followJobs(ctx, group) })
 	return group.Wait()
@@ -230,13 +236,23 @@ func (b *Builder) newYield(ctx context.Context) func() {
 	}
 }
 
+// storesAtOnce returns how many stores a job that begins now writes at a time.
+func (b *Builder) storesAtOnce(processors int) int {
+	usual := max(processors/processorsPerStore, 1)
+	if !b.Pressure.Get().Busy() {
+		return usual
+	}
+	wanted := max(processors/busyProcessorsPerStore, 2)
+	return max(usual, int(min(int64(wanted), b.HeapBytes/heapPerStore)))
+}
+
 // tryBuild makes one attempt at a job and records the result, unless an input is missing or damaged. err means that the
 // disk failed.
 func (b *Builder) tryBuild(ctx context.Context, x *build) (missing, err error) {
 	job, begin := x.job, time.Now()
 	b.throttle.BeginJob()
 	work := compactor.Work{
-		Parallel: max(runtime.GOMAXPROCS(0)/processorsPerStore, 1),
+		Parallel: b.storesAtOnce(runtime.GOMAXPROCS(0)),
 		Yield:    b.newYield(ctx),
 		Pace: func(ctx context.Context, bytes int64) error {
 			if err := b.Space.Spare(); err != nil {

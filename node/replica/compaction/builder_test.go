@@ -1,0 +1,30 @@
+package compaction
+
+import (
+	"testing"
+
+	"chorale/compactor"
+)
+
+func TestStoresAtOnce(t *testing.T) {
+	const plenty = 1 << 40
+	for _, c := range []struct {
+		pressure   compactor.Pressure
+		processors int
+		heap       int64
+		want       int
+	}{
+		{compactor.Pressure{Segments: 15}, 2, plenty, 1},
+		{compactor.Pressure{Segments: 15}, 16, plenty, 4},
+		{compactor.Pressure{Segments: 16}, 1, plenty, 2},
+		{compactor.Pressure{Urgent: true}, 16, plenty, 8},
+		{compactor.Pressure{Urgent: true}, 2, 400 << 20, 1},
+		{compactor.Pressure{Urgent: true}, 16, 400 << 20, 4},
+	} {
+		b := Builder{Pressure: new(Pressure), HeapBytes: c.heap}
+		b.Pressure.Set(c.pressure)
+		if got := b.storesAtOnce(c.processors); got != c.want {
+			t.Errorf("%+v: got %d", c, got)
+		}
+	}
+}
