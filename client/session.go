@@ -187,7 +187,7 @@ func (p *Publisher) take() *batch {
 	}
 
 	if p.sent == len(p.queue) {
-		if len(p.open.atomicBatches) == 0 {
+		if len(p.open.atomicBatches) == 0 || p.sent >= batchesInFlight {
 			return nil
 		}
 		p.closeOpen()
@@ -251,7 +251,7 @@ func (p *Publisher) retire(b *batch, resolve func()) {
 	p.queue = p.queue[1:]
 	p.sent = max(p.sent-1, 0)
 	p.progress = time.Now()
-	p.window = min(p.window+1, batchesInFlight) // grows again after a quota has cut it to 1
+	p.window = min(p.window+1, fullBatchesInFlight) // grows again after a quota has cut it to 1
 	p.rearm()
 	p.mu.Unlock()
 
