@@ -27,7 +27,7 @@ import (
 const (
 	// defaultAheadBytes is the size from which an entry is worth a goroutine.
 	defaultAheadBytes = 16 << 10
-	// mostAheadBytes limits the entries that are parsed but not applied. A leader has less than that pending.
+	// mostAheadBytes limits the entries that are parsed but not applied. Group commit keeps 4 MiB pending.
 	mostAheadBytes = 16 << 20
 )
 
@@ -55,11 +55,11 @@ type parsedEntry struct {
 	ids          []uint32
 }
 
-// parse decodes all batches with read, to find damage before anything changes. The error wraps ErrCorrupt.
-func (p *parsedEntry) parse(batches [][]byte, read func([]byte) (message.Batch, error), view *topic.View) error {
+// parse decodes all batches, to find damage before anything changes. The error wraps ErrCorrupt.
+func (p *parsedEntry) parse(batches [][]byte, view *topic.View) error {
 	p.reset()
 	for i, raw := range batches {
-		b, err := read(raw)
+		b, err := message.ReadBatch(raw)
 		if err != nil {
 			return fmt.Errorf("%w: batch %d: %w", ErrCorrupt, i, err)
 		}
@@ -130,15 +130,14 @@ func (f *FSM) parseEntry(l *raft.Log, batches [][]byte) (*parsedEntry, error) {
 	}
 
 	p := parsedEntries.Get().(*parsedEntry)
-	return p, p.parse(batches, message.ReadBatch, view)
+	return p, p.parse(batches, view)
 }
 
 // ParseAhead announces an entry that is about to be stored in the log. It returns a function that parses the entry,
 // which the caller should run in a new goroutine, or nil if that isn't worthwhile. This only makes Apply faster, and
 // the entry needn't ever be committed. Any goroutine may call it.
 //
-// It skips the checksums of the batches. The leader has checked them (CheckEntry), and the log stores no entry that has
-// changed since then (CheckSeal).
+// The entry may be damaged, because a follower checks its seal only later.
 func (f *FSM) ParseAhead(l *raft.Log) func() {
 	if l.Type != raft.LogCommand || len(l.Data) < f.aheadBytes || l.Data[0] != kindPublish {
 		return nil
@@ -148,7 +147,7 @@ func (f *FSM) ParseAhead(l *raft.Log) func() {
 	parse := sync.OnceValue(func() *parsedEntry {
 		p := parsedEntries.Get().(*parsedEntry)
 		e, err := DecodeEntry(data)
-		if err != nil || p.parse(e.Batches, message.ReadVerifiedBatch, f.topics.View()) != nil {
+		if err != nil || p.parse(e.Batches, f.topics.View()) != nil {
 			return nil // Apply finds the same error
 		}
 		return p

@@ -116,3 +116,22 @@ func TestLookaheadIsBounded(t *testing.T) {
 	f.fsm.ParseAhead(&raft.Log{Index: 5})
 	must.Equal(t, indexes(), []uint64{3, 4})
 }
+
+// TestDamagedEntryIsNotTaken flips each bit of a batch, as on its way to a follower. That must neither cause a panic
+// nor give a result.
+func TestDamagedEntryIsNotTaken(t *testing.T) {
+	var b message.Builder
+	draft := message.Draft{Headers: []message.Header{{Key: "k"}}, Payload: []byte("payload")}
+	b.Add(1, message.Entry{Topic: "a", Draft: draft})
+	valid := EncodePublish(at(0), [][]byte{b.Encode(nil, message.ProducerID{1})})
+
+	f := newFixture(t, 1<<20)
+	for bit := 8 * publishHeadBytes; bit < 8*len(valid); bit++ {
+		entry := slices.Clone(valid)
+		entry[bit/8] ^= 1 << (bit % 8)
+		f.parseAhead(0, entry)
+		if f.fsm.ahead.take(&raft.Log{Index: f.index + 1, Data: entry}) != nil {
+			t.Fatalf("the entry is accepted with bit %d flipped", bit)
+		}
+	}
+}

@@ -55,7 +55,12 @@ func (f *FSM) Snapshot() (raft.FSMSnapshot, error) {
 	// Leaving them out loses nothing: a batch of erasures seals the memtable when it begins, and counts as rewritten only
 	// when files have all seqs up to its Seq.
 	erased := f.state.erasures.Rewritten().Seq
-	s.memtables = slices.DeleteFunc(s.memtables, func(t segments.Memtable) bool { return t.First <= erased })
+	s.memtables = slices.DeleteFunc(s.memtables, func(t segments.Memtable) bool {
+		if t.First <= erased {
+			t.Release()
+		}
+		return t.First <= erased
+	})
 
 	// Later entries change these parts in place, so the snapshot needs its own copies.
 	s.state.usages = newUsages(f.state.usages.list())

@@ -90,22 +90,10 @@ func BatchCount(b []byte) int { return int(binary.LittleEndian.Uint32(b[12:])) }
 
 // ParseBatch decodes a batch from a client. It checks everything except the topic names and filters. Errors wrap
 // ErrCorrupt.
-func ParseBatch(b []byte) (Batch, error) { return parseBatch(b, checkBodies) }
+func ParseBatch(b []byte) (Batch, error) { return parseBatch(b, true) }
 
 // ReadBatch is like ParseBatch, but faster. It checks the checksum of the batch, but not the bodies of the records.
-func ReadBatch(b []byte) (Batch, error) { return parseBatch(b, checkSum) }
-
-// ReadVerifiedBatch is like ReadBatch, for bytes that another checksum has just covered. It checks only the structure.
-func ReadVerifiedBatch(b []byte) (Batch, error) { return parseBatch(b, checkStructure) }
-
-// depth says how much parseBatch checks. Each includes the ones before it.
-type depth int
-
-const (
-	checkStructure depth = iota
-	checkSum
-	checkBodies
-)
+func ReadBatch(b []byte) (Batch, error) { return parseBatch(b, false) }
 
 // SetProducer replaces the producer and the tenant of a valid batch, in place. The new ID must be zero if and only if
 // the old one is.
@@ -125,7 +113,7 @@ func CheckBatchSum(b []byte) error {
 	return nil
 }
 
-func parseBatch(b []byte, d depth) (Batch, error) {
+func parseBatch(b []byte, bodies bool) (Batch, error) {
 	if n, ok := BatchBytes(b); !ok || n != len(b) {
 		return Batch{}, fmt.Errorf("%w: a batch of %d bytes has a different size in its head", ErrCorrupt, len(b))
 	}
@@ -135,10 +123,8 @@ func parseBatch(b []byte, d depth) (Batch, error) {
 	if m := binary.LittleEndian.Uint32(b); m != batchMagic && m != conditionsMagic {
 		return Batch{}, fmt.Errorf("%w: batch starts with %08x, want %08x", ErrCorrupt, m, uint32(batchMagic))
 	}
-	if d >= checkSum {
-		if err := CheckBatchSum(b); err != nil {
-			return Batch{}, err
-		}
+	if err := CheckBatchSum(b); err != nil {
+		return Batch{}, err
 	}
 
 	out := Batch{Count: BatchCount(b), Producer: ProducerID(b[16:32])}
@@ -165,7 +151,7 @@ func parseBatch(b []byte, d depth) (Batch, error) {
 	}
 
 	out.Records = b[BatchHeadBytes+table:]
-	rest, conditions, err := out.check(d == checkBodies)
+	rest, conditions, err := out.check(bodies)
 	if err != nil {
 		return Batch{}, err
 	}
