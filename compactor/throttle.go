@@ -28,7 +28,8 @@ type Throttle struct {
 }
 
 // NewThrottle returns a throttle for a rate in bytes per second, where 0 means no limit. The callbacks return
-// Pressure.Urgent, and how many bytes have ever been published.
+// Pressure.Urgent, and how many bytes have been published so far. Refused messages must not count: they make no
+// segments, so the job that they hold up would never become urgent.
 func NewThrottle(rate int64, urgent func() bool, published func() int64) *Throttle {
 	return &Throttle{limiter: disk.NewLimiter(rate), urgent: urgent, published: published}
 }

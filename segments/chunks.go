@@ -1,6 +1,9 @@
 package segments
 
-import "sync"
+import (
+	"slices"
+	"sync"
+)
 
 // This file lets memtables reuse their memory. Otherwise each byte that is published would become garbage, and the
 // collector would run twice as often.
@@ -13,20 +16,65 @@ import "sync"
 // A memtable's first chunk has firstChunkBytes. Each is twice as large as the one before, up to 1 MiB.
 const firstChunkBytes, chunkSizes = 16 << 10, 7
 
-// freeChunks has a pool of *[]byte for each size. The collector empties the pools of an idle node.
-var freeChunks [chunkSizes]sync.Pool
+// mostFreeBytes has room for the chunks of a memtable of the default size. The collector gets any others, so a node
+// doesn't keep the memory of its highest load.
+const mostFreeBytes = 18 << 20
 
-// newChunk returns zeroed memory for a memtable's chunk with the given number. It has at least n bytes.
-func newChunk(number, n int) []byte {
+// chunkPool has the chunks of former memtables. The zero value is empty. It is safe for concurrent use.
+type chunkPool struct {
+	mu    sync.Mutex
+	free  [chunkSizes][][]byte // by size
+	bytes int
+}
+
+// get returns zeroed memory for a memtable's chunk with the given number. It has at least n bytes.
+func (p *chunkPool) get(number, n int) []byte {
 	class := min(number, chunkSizes-1)
 	size := firstChunkBytes << class
-	if n <= size {
-		if b, ok := freeChunks[class].Get().(*[]byte); ok {
-			clear(*b) // padding must be zero, and the unused end must not keep messages that are erased later
-			return *b
+	if n > size {
+		return make([]byte, n)
+	}
+
+	b := p.take(class)
+	if b == nil {
+		return make([]byte, size)
+	}
+	clear(b) // padding must be zero, and the unused end must not keep messages that are erased later
+	return b
+}
+
+func (p *chunkPool) take(class int) []byte {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	last := len(p.free[class]) - 1
+	if last < 0 {
+		return nil
+	}
+
+	b := p.free[class][last]
+	p.free[class] = slices.Delete(p.free[class], last, last+1)
+	p.bytes -= len(b)
+	return b
+}
+
+// put takes the chunks of a memtable.
+func (p *chunkPool) put(chunks []chunk) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	for number, c := range chunks {
+		class := min(number, chunkSizes-1)
+		if len(c.bytes) == firstChunkBytes<<class && p.bytes+len(c.bytes) <= mostFreeBytes {
+			p.free[class] = append(p.free[class], c.bytes)
+			p.bytes += len(c.bytes)
 		}
 	}
-	return make([]byte, max(n, size))
+}
+
+// drop leaves all chunks to the collector.
+func (p *chunkPool) drop() {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.free, p.bytes = [chunkSizes][][]byte{}, 0
 }
 
 // acquire adds a user. It returns false if the memtable has left the view, and its records are gone.
@@ -41,12 +89,7 @@ func (m *memtable) acquire() bool {
 
 // release removes a user, which must not look at the records any more.
 func (m *memtable) release() {
-	if m.users.Add(-1) > 0 {
-		return
-	}
-	for number, c := range *m.chunks.Load() {
-		if class := min(number, chunkSizes-1); len(c.bytes) == firstChunkBytes<<class {
-			freeChunks[class].Put(&c.bytes)
-		}
+	if m.users.Add(-1) == 0 {
+		m.pool.put(*m.chunks.Load())
 	}
 }

@@ -77,7 +77,7 @@ func TestReusedChunksAreClean(t *testing.T) {
 	const secret = 0xEE
 	s := newStream(t, disk.NewMem(1))
 	seen, reused := map[*byte]bool{}, 0
-	for range 50 { // a pool may drop what it gets
+	for range 3 {
 		s.fill = 0
 		s.entry(20, func() (string, int) { return "a", 1001 })
 		for _, c := range *s.log.open.chunks.Load() {
@@ -96,6 +96,34 @@ func TestReusedChunksAreClean(t *testing.T) {
 		t.Error("no chunk was reused")
 	}
 	s.expect(t, 0, 1<<20, "**")
+
+	s.log.ClearCache()
+	if s.log.chunks.take(0) != nil {
+		t.Error("an erasure leaves a free chunk")
+	}
+}
+
+// TestFreeChunksAreBounded frees far more than the limit, twice.
+func TestFreeChunksAreBounded(t *testing.T) {
+	var p chunkPool
+	for range 2 {
+		chunks := make([]chunk, 50)
+		for number := range chunks {
+			chunks[number].bytes = p.get(number, 1)
+		}
+		must.Equal(t, p.bytes, 0)
+
+		p.put(chunks)
+		must.Equal(t, p.bytes, mostFreeBytes-firstChunkBytes) // the small ones together are 1 MiB less the first
+	}
+}
+
+func TestPublishedBytes(t *testing.T) {
+	s := newStream(t, disk.NewMem(1))
+	s.publish("a", 100)
+	must.Equal(t, s.log.PublishedBytes(), 0)
+	s.publishAndBuild(t, 1)
+	must.Equal(t, s.log.PublishedBytes(), int64(len(slices.Concat(s.all...))))
 }
 
 // TestRecordsOfAnySize puts records beside the limits of chunks, and checks that the next memtable gets usual ones.

@@ -15,6 +15,7 @@ type memtable struct {
 	first  uint64
 	chunks atomic.Pointer[[]chunk]
 	users  atomic.Int64
+	pool   *chunkPool
 
 	// Only the appending goroutine accesses these fields until the memtable is sealed. After that, they never change.
 	count               uint64
@@ -37,8 +38,8 @@ type chunk struct {
 	used  int // set when the next chunk is added
 }
 
-func newMemtable(serial, first uint64) *memtable {
-	m := &memtable{serial: serial, first: first}
+func newMemtable(serial, first uint64, pool *chunkPool) *memtable {
+	m := &memtable{serial: serial, first: first, pool: pool}
 	m.chunks.Store(new([]chunk))
 	m.users.Store(1) // the view
 	return m
@@ -67,7 +68,7 @@ func (m *memtable) append(r message.Record, time int64) message.Record {
 // grow adds a chunk of at least n bytes, and returns all chunks.
 func (m *memtable) grow(first uint64, n int) []chunk {
 	old := *m.chunks.Load()
-	chunks := slices.Concat(old, []chunk{{first: first, bytes: newChunk(len(old), n)}})
+	chunks := slices.Concat(old, []chunk{{first: first, bytes: m.pool.get(len(old), n)}})
 	if len(old) > 0 {
 		chunks[len(old)-1].used = m.used
 	}

@@ -11,7 +11,7 @@ import (
 )
 
 func TestAppendDoesNotAllocate(t *testing.T) {
-	m := newMemtable(1, 1)
+	m := newMemtable(1, 1, new(chunkPool))
 	r := message.NewRecord(message.Draft{Payload: []byte("x")}, 0, 1, 0, 0)
 	n := testing.AllocsPerRun(1000, func() { // the average is rounded down, so new chunks don't count
 		r.Stamp(0, m.first+m.count, 0, 0)

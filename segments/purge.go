@@ -77,10 +77,11 @@ func (h *History) stillWriting(seq, index uint64) bool {
 	return slices.ContainsFunc(h.view.Load().memtables, func(m *memtable) bool { return m.first <= seq })
 }
 
-// ClearCache drops the indexes and blocks that readers share in memory. An IndexWarmer then loads the indexes of the
-// current files again.
+// ClearCache drops the indexes and blocks that readers share in memory, and the chunks of former memtables. An
+// IndexWarmer then loads the indexes of the current files again.
 func (h *History) ClearCache() {
 	h.scanner.Cache.Clear()
+	h.chunks.drop()
 	h.clears.Add(1)
 
 	h.mu.Lock()

@@ -83,7 +83,7 @@ func (b *Builder) Run(ctx context.Context) error {
 	}
 	wait.For(ctx, b.CaughtUp)
 
-	b.throttle = compactor.NewThrottle(b.Rate, b.Pressure.Urgent, b.State.LogBytes)
+	b.throttle = compactor.NewThrottle(b.Rate, b.Pressure.Urgent, b.History.PublishedBytes)
 	group, ctx := errgroup.WithContext(ctx)
 	group.Go(func() error { return b.followJobs(ctx, group) })
 	return group.Wait()
