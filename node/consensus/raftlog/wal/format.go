@@ -91,17 +91,21 @@ func recordSize(l *raft.Log) int { return recordBytes + len(l.Extensions) + len(
 
 // appendFrame encodes a frame for the given file offset and appends it to b.
 func (f *file) appendFrame(b []byte, at int64, commit uint64, records []*raft.Log) []byte {
-	start := len(b)
+	size := sealBytes + recordBytes
+	for _, l := range records {
+		size += recordSize(l)
+	}
+	start, end := len(b), len(b)+int(nextBlock(int64(size)))
+	b = slices.Grow(b, end-start)
+
 	b = binary.LittleEndian.AppendUint64(b, f.seal(at))
 	for _, l := range records {
 		b = f.appendRecord(b, at+int64(len(b)-start), l)
 	}
 	b = f.appendRecord(b, at+int64(len(b)-start), &raft.Log{Type: endType, Index: commit})
 
-	padding := -(len(b) - start) & (blockBytes - 1)
-	b = slices.Grow(b, padding)[:len(b)+padding]
-	clear(b[len(b)-padding:])
-	return b
+	clear(b[len(b):end])
+	return b[:end]
 }
 
 func (f *file) appendRecord(b []byte, at int64, l *raft.Log) []byte {

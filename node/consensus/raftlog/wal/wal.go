@@ -21,8 +21,9 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// keepBytes is the capacity of the largest buffer that is kept for reuse.
-const keepBytes = 4 << 20
+// keepBytes is the capacity of the largest buffer that is kept for reuse. All entries that group commit keeps pending
+// fit into it.
+const keepBytes = 5 << 20
 
 // Whenever a file has grown by uncachedBytes, the log drops the file's pages from the page cache. The log is rarely
 // read, so keeping these pages would only push data files out of the cache.
