@@ -5,6 +5,8 @@ import (
 	"math"
 	"sync/atomic"
 	"unsafe"
+
+	"chorale/internal/memory"
 )
 
 const pageLen = 256
@@ -112,7 +114,52 @@ func (p *page) put(i uint32, name string, first uint64, value uint32) {
 }
 
 func (d *dictionary) lookup(name string) (id uint32, ok bool) {
-	return d.index.find(d.index.hash(name), func(id uint32) bool { return d.name(id) == name })
+	if id = d.lookupHashed(d.index.hash(name), name); id == Unknown {
+		return 0, false
+	}
+	return id, true
+}
+
+// lookupHashed returns the id of a name with the given hash, or Unknown.
+func (d *dictionary) lookupHashed(hash uint64, name string) uint32 {
+	return d.index.find(hash, func(id uint32) bool { return d.name(id) == name })
+}
+
+// namesAtOnce is how many names are prefetched together. Their slots, entries and texts fit into the L1 cache.
+const namesAtOnce = 64
+
+// lookupAll implements View.LookupAll for up to namesAtOnce names. Each step of a lookup is a cache miss: the slot, the
+// entry and the text. So it takes one step for all names before the next, which lets the misses overlap.
+func (d *dictionary) lookupAll(names [][]byte, ids []uint32) {
+	var hashes [namesAtOnce]uint64
+	for i, name := range names {
+		hashes[i] = d.index.hash(borrow(name))
+		d.index.prefetch(hashes[i])
+	}
+	for i := range names {
+		ids[i] = d.index.find(hashes[i], func(uint32) bool { return true }) // the first with the right tag
+	}
+
+	d.prefetch(ids[:len(names)])
+	for i, name := range names {
+		if ids[i] != Unknown && d.name(ids[i]) != borrow(name) {
+			ids[i] = d.lookupHashed(hashes[i], borrow(name))
+		}
+	}
+}
+
+// prefetch starts to load the entries and the names of some ids into the CPU cache. The ids needn't be in use.
+func (d *dictionary) prefetch(ids []uint32) {
+	for _, id := range ids {
+		if p := d.page(id); p != nil {
+			memory.Prefetch(unsafe.Pointer(&p.entries[id%pageLen]))
+		}
+	}
+	for _, id := range ids {
+		if name := d.name(id); name != "" {
+			memory.Prefetch(unsafe.Pointer(unsafe.StringData(name)))
+		}
+	}
 }
 
 // add copies a new name to a free id. If the argument "later" isn't nil, add puts the id there instead of into the

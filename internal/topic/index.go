@@ -4,8 +4,12 @@ import (
 	"fmt"
 	"hash/maphash"
 	"math"
+	"math/bits"
 	"slices"
 	"sync/atomic"
+	"unsafe"
+
+	"chorale/internal/memory"
 )
 
 // index finds the id of a name. It is a hash table with open addressing, for one writer and any number of readers. It
@@ -21,13 +25,62 @@ const shards = 256
 // shard is a part of an index. A reader may keep using the old slots while the writer replaces them. Such a reader
 // still finds all ids, except those that are added in the meantime.
 type shard struct {
-	slots       atomic.Pointer[[]atomic.Uint32] // id+1, empty or vacated; nil before the first id
-	count, used int                             // ids, and ids plus vacated slots; only the writer uses these fields
-	spread      int                             // slots per 256 ids after a resize
+	slots       atomic.Pointer[slots] // nil before the first id
+	count, used int                   // ids, and ids plus vacated slots; only the writer uses these fields
+	spread      int                   // slots per 256 ids after a resize
+}
+
+// slots is the table of a shard. A slot is empty, is vacated, or has id+1 in its low idBits bits. The bits above are
+// a tag from the name's hash, as in Abseil's Swiss tables. So a search reads hardly any name but the right one, each of
+// which would be a cache miss. The tag has 8 bits or more until there are millions of topics.
+type slots struct {
+	list   []atomic.Uint32
+	idBits uint8
 }
 
 // A search stops at an empty slot. So a removed id leaves a vacated slot, or the ids after it couldn't be found.
 const empty, vacated = 0, math.MaxUint32
+
+// newSlots returns n empty slots. They fit the ids below twice the bound, so a growing table rarely needs wider ones.
+func newSlots(n int, bound uint32) *slots {
+	return &slots{make([]atomic.Uint32, n), uint8(min(bits.Len64(2*uint64(bound)+1), 32))}
+}
+
+func (s *slots) idMask() uint32 { return 1<<s.idBits - 1 }
+
+// fits reports whether a slot can hold an id, and still differ from a vacated one.
+func (s *slots) fits(id uint32) bool { return id+1 < s.idMask() }
+
+// tag has the low bits of the hash's upper half, whose high bits choose the home.
+func (s *slots) tag(hash uint64) uint32 { return uint32(hash>>32) << s.idBits }
+
+// id returns the id in a slot that is neither empty nor vacated.
+func (s *slots) id(v uint32) uint32 { return v&s.idMask() - 1 }
+
+// home returns the slot at which the search for a hash starts.
+func (s *slots) home(hash uint64) int { return int(hash >> 32 * uint64(len(s.list)) >> 32) }
+
+// search returns the first slot, in the order for a hash, that has an id for which same is true. If there is none, it
+// returns the empty slot at which the search has ended, and Unknown.
+func (s *slots) search(hash uint64, same func(id uint32) bool) (*atomic.Uint32, uint32) {
+	tag, tagMask := s.tag(hash), ^s.idMask()
+	for i := s.home(hash); ; i++ {
+		if i == len(s.list) {
+			i = 0
+		}
+		switch v := s.list[i].Load(); {
+		case v == empty:
+			return &s.list[i], Unknown
+		case v&tagMask == tag && v != vacated && same(s.id(v)):
+			return &s.list[i], s.id(v)
+		}
+	}
+}
+
+func (s *slots) put(hash uint64, id uint32) {
+	slot, _ := s.search(hash, func(uint32) bool { return false })
+	slot.Store(s.tag(hash) | (id + 1))
+}
 
 func newIndex() *index {
 	x := &index{seed: maphash.MakeSeed()}
@@ -41,58 +94,35 @@ func (x *index) hash(name string) uint64 { return maphash.String(x.seed, name) }
 
 func (x *index) shard(hash uint64) *shard { return &x.shards[uint8(hash)] }
 
-// home returns the slot at which the search for a hash starts.
-func home(hash uint64, slots int) int { return int(hash >> 32 * uint64(slots) >> 32) }
-
-// probe visits the slots in the search order for a hash, and returns the first slot for which stop returns true. The
-// callback must return true for an empty slot.
-func probe(slots []atomic.Uint32, hash uint64, stop func(v uint32) bool) *atomic.Uint32 {
-	for i := home(hash, len(slots)); ; i++ {
-		if i == len(slots) {
-			i = 0
-		}
-		if stop(slots[i].Load()) {
-			return &slots[i]
-		}
+// find returns the id that has this hash and for which same(id) is true, or else Unknown.
+func (x *index) find(hash uint64, same func(id uint32) bool) uint32 {
+	slots := x.shard(hash).slots.Load()
+	if slots == nil {
+		return Unknown
 	}
+	_, id := slots.search(hash, same)
+	return id
 }
 
-func isEmpty(v uint32) bool { return v == empty }
-
-// find returns the id that has this hash and for which same(id) is true.
-func (x *index) find(hash uint64, same func(id uint32) bool) (id uint32, ok bool) {
+// prefetch starts to load the first slot of a search into the CPU cache.
+func (x *index) prefetch(hash uint64) {
 	if slots := x.shard(hash).slots.Load(); slots != nil {
-		probe(*slots, hash, func(v uint32) bool {
-			if v != empty && v != vacated && same(v-1) {
-				id, ok = v-1, true
-			}
-			return ok || v == empty
-		})
+		memory.Prefetch(unsafe.Pointer(&slots.list[slots.home(hash)]))
 	}
-	return id, ok
-}
-
-// guess returns the first id that find would try, or a value that isn't an id.
-// View.LookupAll uses it to warm the CPU cache before the real lookups.
-func (x *index) guess(hash uint64) uint32 {
-	if slots := x.shard(hash).slots.Load(); slots != nil {
-		return (*slots)[home(hash, len(*slots))].Load() - 1
-	}
-	return Unknown
 }
 
 // insert adds an id. In this method and the following ones, d must have the names of all ids in the index.
 func (x *index) insert(name string, id uint32, d *dictionary) {
 	hash := x.hash(name)
 	s := x.shard(hash)
-	if slots := s.slots.Load(); slots == nil || (s.used+1)*4 > len(*slots)*3 {
+	if slots := s.slots.Load(); slots == nil || (s.used+1)*4 > len(slots.list)*3 || !slots.fits(id) {
 		x.resize(s, s.count+1, d)
 	}
 	s.place(hash, id)
 }
 
 func (s *shard) place(hash uint64, id uint32) {
-	probe(*s.slots.Load(), hash, isEmpty).Store(id + 1)
+	s.slots.Load().put(hash, id)
 	s.count++
 	s.used++
 }
@@ -100,11 +130,12 @@ func (s *shard) place(hash uint64, id uint32) {
 func (x *index) remove(name string, id uint32, d *dictionary) {
 	hash := x.hash(name)
 	s := x.shard(hash)
-	slots := *s.slots.Load()
-	probe(slots, hash, func(v uint32) bool { return v == id+1 || v == empty }).Store(vacated)
+	slots := s.slots.Load()
+	slot, _ := slots.search(hash, func(other uint32) bool { return other == id })
+	slot.Store(vacated)
 	s.count--
 
-	if s.count*8 < len(slots) {
+	if s.count*8 < len(slots.list) {
 		x.resize(s, s.count, d)
 	}
 }
@@ -147,17 +178,26 @@ func duplicate(id, other uint32) error {
 	return fmt.Errorf("topic %d has the name of topic %d", id, other)
 }
 
-// resize replaces the slots of a shard so that n ids fill about half of them.
+// resize replaces the slots of a shard so that n ids fill about half of them, and all ids of d fit.
 func (x *index) resize(s *shard, n int, d *dictionary) {
-	slots := make([]atomic.Uint32, n*s.spread/256+2)
+	slots := newSlots(n*s.spread/256+2, d.bound.Load())
 	if old := s.slots.Load(); old != nil {
-		for i := range *old {
-			if v := (*old)[i].Load(); v != empty && v != vacated {
-				probe(slots, x.hash(d.name(v-1)), isEmpty).Store(v)
+		var buffer [namesAtOnce]uint32
+		for part := range slices.Chunk(old.list, len(buffer)) {
+			ids := buffer[:0]
+			for i := range part {
+				if v := part[i].Load(); v != empty && v != vacated {
+					ids = append(ids, old.id(v))
+				}
+			}
+
+			d.prefetch(ids)
+			for _, id := range ids {
+				slots.put(x.hash(d.name(id)), id)
 			}
 		}
 	}
 
 	s.used = s.count
-	s.slots.Store(&slots)
+	s.slots.Store(slots)
 }

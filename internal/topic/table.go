@@ -227,26 +227,11 @@ func (v *View) FindPartition(name string) (p uint32, ok bool) { return v.partiti
 // Len returns a number that is higher than all ids.
 func (v *View) Len() uint32 { return v.topics.bound.Load() }
 
-// LookupAll sets ids[i] to the id of names[i], or to Unknown.
-//
-// In a large table, each step of a lookup is a cache miss. So the first two loops only warm the CPU cache with the
-// slots, entries and names of all topics, which lets the misses overlap. The third loop does the real lookups.
+// LookupAll sets ids[i] to the id of names[i], or to Unknown. It is faster than a Lookup for each.
 func (v *View) LookupAll(names [][]byte, ids []uint32) {
-	d := &v.topics
-	for i, name := range names {
-		ids[i] = d.index.guess(d.index.hash(borrow(name)))
-	}
-	for i, id := range ids {
-		if name := d.name(id); name != "" {
-			ids[i] = uint32(name[0])
-		}
-	}
-	for i, name := range names {
-		id, ok := d.lookup(borrow(name))
-		if !ok {
-			id = Unknown
-		}
-		ids[i] = id
+	for part := range slices.Chunk(names, namesAtOnce) {
+		v.topics.lookupAll(part, ids)
+		ids = ids[len(part):]
 	}
 }
 
