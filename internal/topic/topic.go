@@ -30,6 +30,9 @@ var (
 // Validate checks a topic name. A valid name has 1 to 1,024 bytes of UTF-8 and 1 to 32 non-empty levels, separated by
 // slashes. It contains no control characters, no byte order mark, no '*' and no ForeignWildcard. Errors wrap ErrTopic.
 func Validate(name string) error {
+	if isPlain(name) {
+		return nil
+	}
 	if why := violation(name); why != "" {
 		return invalid(ErrTopic, name, why)
 	}
@@ -40,6 +43,21 @@ func Validate(name string) error {
 		return invalid(ErrTopic, name, "it has a '*', which is only allowed in filters")
 	}
 	return nil
+}
+
+// isPlain reports whether a name is valid, and has only those ASCII characters that are allowed anywhere. It takes one
+// pass where the rules take eight, for each message in the publisher and again in the node.
+func isPlain(name string) bool {
+	levels, levelBegins := 1, true
+	for _, c := range []byte(name) {
+		if c < ' ' || c > '~' || c == '*' || c == '#' || c == '+' || c == '>' || (c == '/' && levelBegins) {
+			return false
+		}
+		if levelBegins = c == '/'; levelBegins {
+			levels++
+		}
+	}
+	return !levelBegins && levels <= MaxLevels && len(name) <= MaxBytes
 }
 
 const partitionLevels = 2
