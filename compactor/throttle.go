@@ -12,9 +12,11 @@ const (
 	// 1/publishWeight of that rate, or faster. The size of their files would be the wrong measure: payloads that
 	// compress well make small files, but need the processors most.
 	publishWeight = 4
-	// chargedBytes is how many published bytes count at a time. The rest is forgiven, so a burst leaves no debt to wait
-	// for, and a job soon notices that it has become urgent.
+	// chargedBytes is how many published bytes count at a time, so that a job soon notices that it has become urgent.
 	chargedBytes = 1 << 20
+	// mostOwedBytes limits the published bytes that have yet to count. So at the default rate, jobs resume a second after
+	// a burst of any length. That second is left to its readers, and to the next burst.
+	mostOwedBytes = 16 << 20
 )
 
 // Throttle paces all jobs of a node. They share a rate with publishers, who go first. So a burst of messages doesn't
@@ -41,8 +43,11 @@ func (t *Throttle) BeginJob() { t.charged.Store(t.published()) }
 func (t *Throttle) Wait(ctx context.Context, bytes int64) error {
 	for !t.urgent() {
 		charged, published := t.charged.Load(), t.published()
-		if published-charged < chargedBytes || !t.charged.CompareAndSwap(charged, published) {
+		if published-charged < chargedBytes {
 			return t.limiter.Wait(ctx, bytes)
+		}
+		if !t.charged.CompareAndSwap(charged, max(charged, published-mostOwedBytes)+chargedBytes) {
+			continue // another store or job pays for these bytes
 		}
 		if err := t.limiter.Wait(ctx, publishWeight*chargedBytes); err != nil {
 			return err

@@ -18,8 +18,8 @@ func TestThrottle(t *testing.T) {
 	}{
 		{"idle", 0, never, never, time.Second, time.Second},
 		{"light load", 2, never, never, 1100 * time.Millisecond, 1200 * time.Millisecond},
-		{"a burst of 2 s goes first", 32, 2 * time.Second, never, 2900 * time.Millisecond, 3200 * time.Millisecond},
-		{"a faster one leaves no debt", 900, 2 * time.Second, never, 2900 * time.Millisecond, 3200 * time.Millisecond},
+		{"a burst of 2 s goes first", 32, 2 * time.Second, never, 3900 * time.Millisecond, 4100 * time.Millisecond},
+		{"a faster one leaves no more debt", 900, 2 * time.Second, never, 3900 * time.Millisecond, 4100 * time.Millisecond},
 		{"an urgent job begins soon", 900, never, 3100 * time.Millisecond, 3100 * time.Millisecond, 3200 * time.Millisecond},
 		{"far behind", 0, never, 0, 0, 0},
 	} {
