@@ -26,8 +26,8 @@ var errSilentCaller = fmt.Errorf("the caller sent nothing for %v in the middle o
 	requestIdle, os.ErrDeadlineExceeded)
 
 // incoming is a connection that fails if the caller stops in the middle of a request. Between requests, it can be idle
-// for any time. Raft answers each request before it reads on, so a second Read without a Write continues a request.
-// Raft never makes these calls concurrently.
+// for any time. Transport answers each request before it reads on, so a second Read without a Write continues a
+// request. It never makes these calls concurrently.
 //
 // In a pipeline, one Read can return the end of a request and the start of the next. If nothing more arrives, only
 // TCP's keep-alive ends the connection. That delays nothing else, and snapshots are never sent in a pipeline.
