@@ -84,6 +84,18 @@ func layOut(t rapid.TB, names []string, records []message.Record) (out []block) 
 	return out
 }
 
+// TestBlockOfExactlyTheLimit pins where a block ends, on which all nodes must agree.
+func TestBlockOfExactlyTheLimit(t *testing.T) {
+	var records []message.Record
+	for seq := range uint64(1000) {
+		r := message.NewRecord(message.Draft{}, 0, seq+1, seq, 1)
+		records = append(records, message.NewRecord(message.Draft{Payload: make([]byte, 4096-len(r))}, 0, seq+1, seq, 1))
+	}
+	if got := layOut(t, []string{"a"}, records)[0].bytes(); got != BlockBytes {
+		t.Errorf("the first block has %d bytes, want %d", got, BlockBytes)
+	}
+}
+
 // TestRowGroup checks that each record is in exactly one block, in stream order. Blocks must respect the size
 // limit, and each topic's blocks must be in the order of its messages. Large topics must not share blocks.
 func TestRowGroup(t *testing.T) {
