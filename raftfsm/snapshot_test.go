@@ -15,6 +15,7 @@ import (
 
 	"chorale/internal/disk"
 	"chorale/internal/message"
+	"chorale/internal/must"
 	"chorale/internal/retention"
 	"chorale/raftfsm/members"
 	"chorale/raftfsm/snapshotfile"
@@ -181,6 +182,27 @@ func TestPersistBesideApply(t *testing.T) {
 	}
 	close(stop)
 	done.Wait()
+}
+
+// TestPersistAfterMemtablesAreGone writes a snapshot only when later memtables have looked for memory to reuse.
+func TestPersistAfterMemtablesAreGone(t *testing.T) {
+	entries, f := randomEntries(2, 100), newFixture(t, 20_000)
+	for _, e := range entries[:10] {
+		f.must(e)
+	}
+	want := f.snapshot()
+	s := must.Get(f.fsm.Snapshot())
+	defer s.Release()
+
+	for _, e := range entries[10:] {
+		f.must(e)
+		f.build()
+	}
+	var to sink
+	must.OK(t, s.Persist(&to))
+	if !bytes.Equal(to.Bytes(), want) {
+		t.Error("the snapshot has changed")
+	}
 }
 
 // brokenSink fails after so many bytes.

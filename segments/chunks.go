@@ -3,6 +3,7 @@ package segments
 import (
 	"slices"
 	"sync"
+	"sync/atomic"
 )
 
 // This file lets memtables reuse their memory. Otherwise each byte that is published would become garbage, and the
@@ -25,6 +26,7 @@ type chunkPool struct {
 	mu    sync.Mutex
 	free  [chunkSizes][][]byte // by size
 	bytes int
+	drops atomic.Uint64 // counts the calls of drop
 }
 
 // get returns zeroed memory for a memtable's chunk with the given number. It has at least n bytes.
@@ -57,10 +59,14 @@ func (p *chunkPool) take(class int) []byte {
 	return b
 }
 
-// put takes the chunks of a memtable.
-func (p *chunkPool) put(chunks []chunk) {
+// put takes the chunks of a memtable, given p.drops at its creation.
+func (p *chunkPool) put(chunks []chunk, drops uint64) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
+	if drops != p.drops.Load() {
+		return
+	}
+
 	for number, c := range chunks {
 		class := min(number, chunkSizes-1)
 		if len(c.bytes) == firstChunkBytes<<class && p.bytes+len(c.bytes) <= mostFreeBytes {
@@ -70,11 +76,23 @@ func (p *chunkPool) put(chunks []chunk) {
 	}
 }
 
-// drop leaves all chunks to the collector.
+// drop leaves all chunks to the collector. That includes those of today's memtables: a snapshot can hold one with
+// erased messages, and release it later.
 func (p *chunkPool) drop() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.free, p.bytes = [chunkSizes][][]byte{}, 0
+	p.drops.Add(1)
+}
+
+// use calls read while the records can't be reused. It returns false instead if they are gone; see acquire.
+func (m *memtable) use(read func()) bool {
+	if !m.acquire() {
+		return false
+	}
+	defer m.release()
+	read()
+	return true
 }
 
 // acquire adds a user. It returns false if the memtable has left the view, and its records are gone.
@@ -90,6 +108,6 @@ func (m *memtable) acquire() bool {
 // release removes a user, which must not look at the records any more.
 func (m *memtable) release() {
 	if m.users.Add(-1) == 0 {
-		m.pool.put(*m.chunks.Load())
+		m.pool.put(*m.chunks.Load(), m.drops)
 	}
 }

@@ -41,7 +41,64 @@ func TestSnapshotKeepsItsChunks(t *testing.T) {
 	}
 }
 
-// TestReadersReleaseMemtables checks that no kind of read keeps memory from being reused, or lets go of it too early.
+// TestReaderKeepsItsChunks lets a memtable leave the view in the middle of a read.
+func TestReaderKeepsItsChunks(t *testing.T) {
+	s := newStream(t, disk.NewMem(1))
+	s.entry(100, func() (string, int) { return "a", 1000 })
+	m := s.log.open
+	must.OK(t, s.log.Cut())
+
+	wasRead := m.use(func() {
+		want := slices.Concat(m.records()...)
+		s.build(t)
+		s.publishAndBuild(t, 1)
+		if !bytes.Equal(slices.Concat(m.records()...), want) {
+			t.Error("the records have changed under their reader")
+		}
+	})
+	must.Equal(t, wasRead, true)
+	must.Equal(t, m.use(func() { t.Error("the memtable is read after its last user") }), false)
+}
+
+// TestBuilderKeepsItsChunks installs a snapshot and publishes other messages while a memtable is being written.
+func TestBuilderKeepsItsChunks(t *testing.T) {
+	build := func(meanwhile func(*stream)) Hash {
+		s := newStream(t, disk.NewMem(1))
+		s.entry(100, func() (string, int) { return "a", 1000 })
+		must.OK(t, s.log.Cut())
+
+		m := s.log.beginBuild(0)
+		defer s.log.endBuild(m)
+		meanwhile(s)
+		return must.Get(s.log.build(t.Context(), m)).Meta.Hash
+	}
+
+	must.Equal(t, build(func(*stream) {}), build(func(s *stream) {
+		must.OK(t, s.log.Restore(Manifest{}, 1))
+		s.all, s.fill = nil, 1
+		clear(s.last)
+		s.entry(100, func() (string, int) { return "a", 1000 })
+	}))
+}
+
+// TestErasureOutlastsSnapshot releases a memtable only after an erasure has cleared the caches.
+func TestErasureOutlastsSnapshot(t *testing.T) {
+	s := newStream(t, disk.NewMem(1))
+	s.entry(100, func() (string, int) { return "a", 1000 })
+	pending := s.log.Pending()[0]
+	s.publishAndBuild(t, 1)
+
+	s.log.ClearCache()
+	pending.Release()
+	must.Equal(t, s.log.chunks.bytes, 0)
+
+	s.publishAndBuild(t, 2)
+	if s.log.chunks.bytes == 0 {
+		t.Error("the chunks of later memtables aren't reused")
+	}
+}
+
+// TestReadersReleaseMemtables checks that no kind of read keeps memory from being reused, or uses a former memtable.
 func TestReadersReleaseMemtables(t *testing.T) {
 	s := newStream(t, disk.NewMem(1))
 	s.entry(100, func() (string, int) { return "a", 1000 })
@@ -113,7 +170,7 @@ func TestFreeChunksAreBounded(t *testing.T) {
 		}
 		must.Equal(t, p.bytes, 0)
 
-		p.put(chunks)
+		p.put(chunks, 0)
 		must.Equal(t, p.bytes, mostFreeBytes-firstChunkBytes) // the small ones together are 1 MiB less the first
 	}
 }

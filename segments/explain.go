@@ -57,11 +57,11 @@ func (r *Reader) plan(trims TrimPoints, until uint64) (Plan, error) {
 	}
 
 	if m, last := v.memtableAt(next, end); m != nil && next <= end {
-		if !m.acquire() {
+		var p Plan
+		if !m.use(func() { p = r.count(m, trims, min(last, until)) }) {
 			return Plan{}, files.ErrDropped
 		}
-		defer m.release()
-		return r.count(m, trims, min(last, until)), nil
+		return p, nil
 	}
 	if next > end || v.manifest.Find(next) == len(v.files) {
 		return Plan{}, fmt.Errorf("%w: position %d, a snapshot of the state is being installed", ErrNotHere, next)

@@ -9,13 +9,14 @@ import (
 )
 
 // memtable holds consecutive messages until the manifest has their file. One goroutine appends. Readers take
-// no lock, but may only read up to the published seq (History.End), and must acquire the memtable; see chunks.go.
+// no lock, but may only read up to the published seq (History.End), and only within m.use; see chunks.go.
 type memtable struct {
 	serial uint64 // number of the memtable, from 1
 	first  uint64
 	chunks atomic.Pointer[[]chunk]
 	users  atomic.Int64
 	pool   *chunkPool
+	drops  uint64 // pool.drops when the memtable was created
 
 	// Only the appending goroutine accesses these fields until the memtable is sealed. After that, they never change.
 	count               uint64
@@ -39,7 +40,7 @@ type chunk struct {
 }
 
 func newMemtable(serial, first uint64, pool *chunkPool) *memtable {
-	m := &memtable{serial: serial, first: first, pool: pool}
+	m := &memtable{serial: serial, first: first, pool: pool, drops: pool.drops.Load()}
 	m.chunks.Store(new([]chunk))
 	m.users.Store(1) // the view
 	return m

@@ -169,7 +169,7 @@ func (r *Reader) Read(dst []byte, limit int) ([]byte, message.Progress, error) {
 
 // step reads the next messages from a memtable or from files. It returns roughly how many bytes it has examined. A
 // result of 0 tells Read to stop.
-func (r *Reader) step(out *scan.Output) (int64, error) {
+func (r *Reader) step(out *scan.Output) (n int64, err error) {
 	if r.scan != nil {
 		return r.stepFile(out)
 	}
@@ -184,11 +184,10 @@ func (r *Reader) step(out *scan.Output) (int64, error) {
 	}
 
 	if m, last := v.memtableAt(next, end); m != nil {
-		if !m.acquire() {
+		if !m.use(func() { n, err = r.stepMemory(out, m, last) }) {
 			return 1, nil // the next step uses a newer view
 		}
-		defer m.release()
-		return r.stepMemory(out, m, last)
+		return n, err
 	}
 	if v.manifest.Find(next) == len(v.files) {
 		return 0, nil // a Restore is in progress

@@ -78,11 +78,9 @@ func (v *view) seekMemtables(t int64, end uint64) (after uint64, found bool, err
 			last = min(end, v.memtables[i+1].first-1)
 		}
 
-		if !m.acquire() {
+		if !m.use(func() { after = m.seekTime(t, last) }) {
 			return 0, false, files.ErrDropped
 		}
-		after := m.seekTime(t, last)
-		m.release()
 		if after >= m.first {
 			return after, true, nil
 		}

@@ -103,11 +103,9 @@ func (s *ValueSearch) step() error {
 
 	end, v := s.r.h.visible()
 	if m, _ := v.memtableAt(s.pos, end); m != nil && s.pos <= end {
-		if !m.acquire() {
+		if !m.use(func() { s.searchChunk(m) }) {
 			return files.ErrDropped
 		}
-		defer m.release()
-		s.searchChunk(m)
 		return nil
 	}
 
