@@ -63,7 +63,10 @@ func TestShutdownAnswersProposals(t *testing.T) {
 		n := startNodes(t, 1)[0]
 		must.OK(t, n.running().Shutdown().Error())
 		lost := n.running().Barrier(0)
-		for !reflect.Indirect(reflect.ValueOf(lost)).FieldByName("errCh").IsValid() { // Raft has refused it at once
+		for tries := 0; !reflect.Indirect(reflect.ValueOf(lost)).FieldByName("errCh").IsValid(); tries++ {
+			if tries == 100 {
+				t.Fatal("Raft refuses each entry at once, or its futures have no field errCh")
+			}
 			lost = n.running().Barrier(0)
 		}
 
