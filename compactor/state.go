@@ -173,5 +173,5 @@ type Pressure struct {
 	WaitingRanges int    `json:",omitzero"`
 }
 
-// Busy reports whether another job will be due when the active one ends.
+// Busy reports whether merges are behind. With the default fan-out, another job is then due when the active one ends.
 func (p Pressure) Busy() bool { return p.Urgent || p.Segments >= 2*DefaultSettings().FanOut }

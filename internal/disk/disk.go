@@ -129,7 +129,7 @@ func WriteSynced(fsys FS, name string, write func(io.Writer) error) (err error) 
 	return f.Sync()
 }
 
-// PieceBytes is how much InPieces writes between two syncs.
+// PieceBytes is how much InPieces writes between two calls of its callback.
 const PieceBytes = 2 << 20
 
 // InPieces returns a writer that calls sync whenever it has written PieceBytes to w. Use it for large files. A sync of

@@ -228,6 +228,8 @@ func (f watchedFile) Sync() error {
 	return f.File.Sync()
 }
 
+var _ disk.Buffered = watchedFile{} // otherwise each piece would be synced
+
 // WriteBehind implements disk.Buffered.
 func (f watchedFile) WriteBehind() error {
 	defer f.watchdog.Begin("syncing " + f.name)()

@@ -22,12 +22,13 @@ import (
 // is the text of an error, which may be empty, and the response.
 
 const (
-	// allocationStep is how much the decoder allocates before the bytes arrive. It limits the cost of a damaged length.
+	// allocationStep is how many elements the decoder allocates before they arrive. That limits the cost of a damaged
+	// length: to 4 MiB for bytes, and to 32 MiB for the list of entries. A larger entry is allocated in several steps.
 	allocationStep = 4 << 20
 	// readBufferBytes is small, so that most of a large entry is read straight to its place.
 	readBufferBytes = 16 << 10
 	// acceptPause is the pause after Accept has failed, for example because too many files are open.
-	acceptPause = 100 * time.Millisecond
+	acceptPause = time.Second
 )
 
 // newRequest is indexed by the kind of a call.

@@ -86,7 +86,7 @@ func TestOnlyHeartbeatsTakeTheShortcut(t *testing.T) {
 // TestEntryIsAllocatedOnce compares the memory that a call takes with its size.
 func TestEntryIsAllocatedOnce(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		const size = 4 << 20
+		const size = allocationStep
 		l, q := newLinked(t, 1000*mbit), entryOf(size)
 		var before, after runtime.MemStats
 		runtime.ReadMemStats(&before)
