@@ -13,6 +13,8 @@ _MAGIC = b"\x89CHM"
 _CONTENT_TYPE = "application/vnd.chorale.messages"
 _CONTINUES, _EXPECT, _UNCHANGED, _INPUT, _FAILURE = 1, 2, 4, 8, 16  # the flags, which fit into a message's first byte
 
+_MAX_BODY_BYTES = 32 << 20  # a node reads no more; it checks the exact limits itself
+
 _head = struct.Struct("<III").pack
 _u32, _u64 = struct.Struct("<I").pack, struct.Struct("<Q").pack
 _SMALL = [bytes([n]) for n in range(128)]  # the varints that have one byte
@@ -30,7 +32,7 @@ def body(encoded: Sequence[bytes]) -> bytes:
 def encode_messages(messages: Iterable[Message], atomic: bool = False) -> list[bytes]:
     """Return the bytes of each message. With `atomic`, they form one atomic batch."""
     out: list[bytes] = []
-    flags, later_flags = 0, _CONTINUES if atomic else 0
+    size, flags, later_flags = 0, 0, _CONTINUES if atomic else 0
     for m in messages:
         if not isinstance(m, Message):
             raise InvalidError(f"a message has type {type(m).__name__}: pass chorale.Message(topic, payload)")
@@ -52,7 +54,12 @@ def encode_messages(messages: Iterable[Message], atomic: bool = False) -> list[b
         except struct.error:
             raise InvalidError(f"message {len(out)} is too large: at most 16 MiB are allowed") from None
 
-        out.append(b"".join((head, topic, headers, payload, conditions)))
+        out.append(encoded := b"".join((head, topic, headers, payload, conditions)))
+        if (size := size + len(encoded)) > _MAX_BODY_BYTES:  # the rest of a generator may not even fit into memory
+            raise InvalidError(
+                "the messages are too large: at most 65,536 with 16 MiB are allowed at once. "
+                "Divide a long feed, as with itertools.batched"
+            )
         flags = later_flags
     return out
 

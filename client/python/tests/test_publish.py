@@ -73,6 +73,11 @@ class EncodingTest(unittest.TestCase):
         [encoded] = _encode.encode_messages([Message("a", headers=[("k", bytes(300))])])
         self.assertEqual(encoded[13:], b"\xb0\x02" + b"\x01k" + b"\xac\x02" + bytes(300))
 
+    def test_long_feed_is_refused_early(self):
+        feed = (Message("a", bytes(1 << 20)) for _ in range(100))
+        self.assertRaisesRegex(chorale.InvalidError, "16 MiB.*batched", _encode.encode_messages, feed)
+        self.assertEqual(len(list(feed)), 100 - 32)
+
     def test_invalid_conditions(self):
         for wrong in -1, 1 << 64, 1.0, "1", True:
             for m in Message("a", expected_last_seq=wrong), Message("a", unchanged=Unchanged("a", wrong)):
