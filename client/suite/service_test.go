@@ -58,6 +58,9 @@ func startService(s *scene, o consuming) serviceScene {
 	o.Group, o.Filter, o.Output, o.DeadLetter = s.root+"/group", s.root+"/in", s.root+"/out", s.root+"/failed"
 	go func() { v.ended <- v.driver.consume(o, func(e event) { v.calls <- e }) }()
 	s.receive(v.calls, s.putInput("none"))
+
+	// The handler reports a call before it uses the database, which a scenario may now take away.
+	v.awaitInspection("", func(i inspection) bool { return i.Handled == 1 })
 	return v
 }
 
