@@ -126,15 +126,25 @@ func (m *SpaceMonitor) Status() SpaceStatus {
 // Such work can fill a small disk between two of Run's checks. So Allocate measures the disk itself once it has counted
 // more than Reserve/margin bytes.
 func (m *SpaceMonitor) Allocate(bytes int64) error {
-	s := m.Status()
-	if m.written.Add(bytes) > s.Reserve/margin {
-		s = m.Measure()
-	}
-
-	if s.AboveReserve() < bytes {
+	if s := m.count(bytes); s.AboveReserve() < bytes {
 		return fmt.Errorf("%w above the reserve: %v", syscall.ENOSPC, s)
 	}
 	return nil
+}
+
+// AllocateSpare is Allocate for work that may use half of the reserve; see Spare.
+func (m *SpaceMonitor) AllocateSpare(bytes int64) error {
+	m.count(bytes)
+	return m.Spare()
+}
+
+// count notes bytes that are about to be written, and returns a recent status.
+func (m *SpaceMonitor) count(bytes int64) SpaceStatus {
+	s := m.Status()
+	if m.written.Add(bytes) > s.Reserve/margin {
+		return m.Measure()
+	}
+	return s
 }
 
 // Spare returns an error that wraps ENOSPC if less than half of the reserve is free. Work that frees space or repairs

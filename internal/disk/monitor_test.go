@@ -71,3 +71,19 @@ func TestFiles(t *testing.T) {
 		}
 	}
 }
+
+// TestAllocateSpareBetweenChecks writes faster than Run would notice. The Raft log must keep some space.
+func TestAllocateSpareBetweenChecks(t *testing.T) {
+	const reserve, piece = 800, 10
+	space := Space{Total: 10_000, Free: 1000}
+	m := NewSpaceMonitor(func() (Space, error) { return space, nil }, func() int64 { return 0 }, reserve,
+		hclog.NewNullLogger())
+
+	var err error
+	for ; err == nil && space.Free > 0; space.Free -= piece {
+		err = m.AllocateSpare(piece)
+	}
+	if !errors.Is(err, syscall.ENOSPC) || space.Free > reserve/2 || space.Free < reserve/4 {
+		t.Errorf("stopped with %d bytes free: %v", space.Free, err)
+	}
+}

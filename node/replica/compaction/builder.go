@@ -262,7 +262,9 @@ func (b *Builder) tryBuild(ctx context.Context, x *build) (missing, err error) {
 		},
 	}
 
-	// The plan only estimates the size of a merge. A rewrite may use a part of the reserve, because it frees space.
+	// The plan only estimates the size of a job. A rewrite may use a part of the reserve, because it frees space. It must
+	// not take all of it: its stores are deleted only when the job is canceled, and that needs space in the log.
+	work.Allocate = b.Space.AllocateSpare
 	if x.isMerge {
 		work.Allocate = b.Space.Allocate
 	}
