@@ -5,65 +5,42 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"chorale/internal/must"
 )
 
-// TestThrottle copies 64 MiB at a rate of 64 MiB/s, while messages arrive. The clock is simulated.
+// TestThrottle lets two jobs read 64 MiB each. The clock is simulated.
 func TestThrottle(t *testing.T) {
-	const never = time.Hour
 	for _, c := range []struct {
-		name               string
-		mibPerSecond       float64
-		loadEnds, urgentAt time.Duration
-		least, most        time.Duration
+		name     string
+		rate     int64
+		pressure Pressure
+		want     time.Duration
 	}{
-		{"idle", 0, never, never, time.Second, time.Second},
-		{"light load", 2, never, never, 1100 * time.Millisecond, 1200 * time.Millisecond},
-		{"a burst of 2 s goes first", 32, 2 * time.Second, never, 3900 * time.Millisecond, 4100 * time.Millisecond},
-		{"a faster one leaves no more debt", 900, 2 * time.Second, never, 3900 * time.Millisecond, 4100 * time.Millisecond},
-		{"an urgent job begins soon", 900, never, 3100 * time.Millisecond, 3100 * time.Millisecond, 3200 * time.Millisecond},
-		{"far behind", 0, never, 0, 0, 0},
+		{"jobs share the gentle rate", 0, Pressure{}, 2 * time.Second},
+		{"which ends when merges wait", 0, Pressure{Busy: true}, 0},
+		{"or are urgent", 0, Pressure{Urgent: true}, 0},
+		{"the operator's rate", 16 * mib, Pressure{}, 8 * time.Second},
+		{"holds when merges wait", 16 * mib, Pressure{Busy: true}, 8 * time.Second},
+		{"until they are urgent", 16 * mib, Pressure{Busy: true, Urgent: true}, 0},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
+				throttle := NewThrottle(c.rate, func() Pressure { return c.pressure })
 				begin := time.Now()
-				published := func() int64 {
-					return 1<<40 + int64(min(time.Since(begin), c.loadEnds).Seconds()*c.mibPerSecond*mib)
+
+				var jobs sync.WaitGroup
+				for range 2 {
+					jobs.Go(func() {
+						for range 64 {
+							_ = throttle.Wait(t.Context(), mib)
+						}
+					})
 				}
-				urgent := func() bool { return time.Since(begin) >= c.urgentAt }
-				throttle := NewThrottle(64*mib, urgent, published)
-				throttle.BeginJob()
-				for range 64 {
-					if err := throttle.Wait(t.Context(), mib); err != nil {
-						t.Fatal(err)
-					}
-				}
-				if took := time.Since(begin).Round(time.Millisecond); took < c.least || took > c.most {
-					t.Errorf("took %v, want %v to %v", took, c.least, c.most)
-				}
+
+				jobs.Wait()
+				must.Equal(t, time.Since(begin).Round(time.Millisecond), c.want)
 			})
 		})
 	}
-}
-
-// TestJobsShareTheRate lets two jobs copy 64 MiB each, at a rate of 64 MiB/s.
-func TestJobsShareTheRate(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		throttle := NewThrottle(64*mib, func() bool { return false }, func() int64 { return 0 })
-		begin := time.Now()
-
-		var jobs sync.WaitGroup
-		for range 2 {
-			jobs.Go(func() {
-				throttle.BeginJob()
-				for range 64 {
-					_ = throttle.Wait(t.Context(), mib)
-				}
-			})
-		}
-
-		jobs.Wait()
-		if took := time.Since(begin).Round(time.Millisecond); took != 2*time.Second {
-			t.Errorf("took %v", took)
-		}
-	})
 }

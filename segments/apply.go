@@ -50,18 +50,11 @@ func (h *History) append(r message.Record, time int64) message.Record {
 	}
 
 	h.next++
-	h.appended += int64(len(r))
 	return h.open.append(r, time)
 }
 
 // Publish makes appended records visible to readers.
-func (h *History) Publish() {
-	h.end.Store(h.next - 1)
-	h.published.Store(h.appended)
-}
-
-// PublishedBytes returns the size of all records that have become visible since Open.
-func (h *History) PublishedBytes() int64 { return h.published.Load() }
+func (h *History) Publish() { h.end.Store(h.next - 1) }
 
 // CutIfFull seals the open memtable if it is full. It must be called after each log entry, so that all nodes
 // write the same files. Any error is a disk error.

@@ -175,14 +175,6 @@ func TestFreeChunksAreBounded(t *testing.T) {
 	}
 }
 
-func TestPublishedBytes(t *testing.T) {
-	s := newStream(t, disk.NewMem(1))
-	s.publish("a", 100)
-	must.Equal(t, s.log.PublishedBytes(), 0)
-	s.publishAndBuild(t, 1)
-	must.Equal(t, s.log.PublishedBytes(), int64(len(slices.Concat(s.all...))))
-}
-
 // TestRecordsOfAnySize puts records beside the limits of chunks, and checks that the next memtable gets usual ones.
 func TestRecordsOfAnySize(t *testing.T) {
 	s := newStream(t, disk.NewMem(1))

@@ -32,7 +32,7 @@ type Tuning struct {
 	SnapshotBytes int64
 	// Compact lets this node propose compaction jobs when it leads. All nodes run the jobs, regardless of this setting.
 	Compact bool
-	// CompactRate limits the bytes per second that compaction copies, unless it has fallen behind.
+	// CompactRate limits the bytes per second that compaction reads, unless it is far behind. 0 adapts to the load.
 	CompactRate int64
 	// ScrubEvery is how often each data file is verified; 0 means never. ScrubRate limits how many bytes per second the
 	// scrub reads; 0 derives the rate from ScrubEvery.
@@ -58,7 +58,6 @@ func DefaultTuning() Tuning {
 		PayloadLimit:  message.DefaultPayloadLimit,
 		SnapshotBytes: 256 << 20,
 		Compact:       true,
-		CompactRate:   64 << 20,
 		ScrubEvery:    7 * 24 * time.Hour,
 		FetchRate:     64 << 20,
 
@@ -136,7 +135,6 @@ func (s Settings) withDefaults() Settings {
 	s.PayloadLimit = cmp.Or(s.PayloadLimit, d.PayloadLimit)
 	s.ForgetProducers = cmp.Or(s.ForgetProducers, d.ForgetProducers)
 	s.SnapshotBytes = cmp.Or(s.SnapshotBytes, d.SnapshotBytes)
-	s.CompactRate = cmp.Or(s.CompactRate, d.CompactRate)
 
 	s.HeapBytes = cmp.Or(s.HeapBytes, math.MaxInt64)
 	s.QueueBytes = cmp.Or(s.QueueBytes, min(defaultQueueBytes, s.HeapBytes/queueShare))

@@ -14,12 +14,13 @@ func TestStoresAtOnce(t *testing.T) {
 		heap       int64
 		want       int
 	}{
-		{compactor.Pressure{Segments: 15}, 2, plenty, 1},
-		{compactor.Pressure{Segments: 15}, 16, plenty, 4},
-		{compactor.Pressure{Segments: 16}, 1, plenty, 2},
-		{compactor.Pressure{Urgent: true}, 16, plenty, 8},
-		{compactor.Pressure{Urgent: true}, 2, 400 << 20, 1},
-		{compactor.Pressure{Urgent: true}, 16, 400 << 20, 4},
+		{compactor.Pressure{}, 1, plenty, 1},
+		{compactor.Pressure{}, 2, plenty, 1},
+		{compactor.Pressure{}, 16, plenty, 8},
+		{compactor.Pressure{Busy: true}, 1, plenty, 2},
+		{compactor.Pressure{Busy: true}, 16, plenty, 8},
+		{compactor.Pressure{Busy: true}, 2, 100 << 20, 1},
+		{compactor.Pressure{Busy: true}, 16, 1 << 30, 4},
 	} {
 		b := Builder{Pressure: new(Pressure), HeapBytes: c.heap}
 		b.Pressure.Set(c.pressure)

@@ -22,17 +22,32 @@ const (
 	recheckEvery = 250 * time.Millisecond
 )
 
+// Merges count as behind if they have left manyExtraRanges for longBehind. A node that keeps up exceeds that number
+// only for moments, when a first merge coincides with the merge of a window.
+const (
+	manyExtraRanges = 12
+	longBehind      = time.Minute
+)
+
 // Pressure applies backpressure to publishers when compaction falls behind. The zero value applies none. It is safe for
 // concurrent use.
 type Pressure struct {
-	decided atomic.Pointer[compactor.Pressure]
+	decided     atomic.Pointer[compactor.Pressure]
+	behindSince atomic.Pointer[time.Time] // nil unless the latest decision has manyExtraRanges
 
 	waiting atomic.Int64 // batches in Wait
 	unpaid  atomic.Int64 // bytes of the small batches that have passed without a delay
 }
 
 // Set records the leader's decision. Followers get it with the health requests.
-func (p *Pressure) Set(decided compactor.Pressure) { p.decided.Store(&decided) }
+func (p *Pressure) Set(decided compactor.Pressure) {
+	p.decided.Store(&decided)
+	if decided.ExtraRanges < manyExtraRanges {
+		p.behindSince.Store(nil)
+	} else {
+		p.behindSince.CompareAndSwap(nil, new(time.Now()))
+	}
+}
 
 // Get returns the latest decision.
 func (p *Pressure) Get() compactor.Pressure {
@@ -41,9 +56,6 @@ func (p *Pressure) Get() compactor.Pressure {
 	}
 	return compactor.Pressure{}
 }
-
-// Urgent reports whether merges must ignore their rate limit.
-func (p *Pressure) Urgent() bool { return p.Get().Urgent }
 
 // Wait delays a batch if compaction has fallen behind. The node that the client is connected to calls it. If the leader
 // delayed forwarded batches, all clients of a follower would wait for each other, because they share one stream.
@@ -85,6 +97,22 @@ func (p *Pressure) Warning() string {
 	return fmt.Sprintf("%d segments are waiting for a merge, so each node accepts only %d MiB/s from publishers "+
 		"(backpressure). Look for slow disks, and for failed compaction jobs in the leader's log",
 		d.Segments, d.PublishRate>>20)
+}
+
+// CostOfBacklog tells the operator what it costs recoveries if merges have been behind for long. Otherwise it returns
+// "".
+func (p *Pressure) CostOfBacklog() string {
+	d, since := p.Get(), p.behindSince.Load()
+	if since == nil || time.Since(*since) < longBehind {
+		return ""
+	}
+
+	merged := max(d.Ranges-d.ExtraRanges, 1)
+	return fmt.Sprintf("merges haven't kept up for %v, so the history has %d segments and runs (sets of data files) "+
+		"instead of %d, and a client that recovers a few topics needs about %.1f times the disk reads. "+
+		"Merges catch up when less is published. If the load stays, give the nodes more processors or faster disks, "+
+		"and remove --compact-rate if you have set it",
+		time.Since(*since).Round(time.Second), d.Ranges, merged, float64(d.Ranges)/float64(merged))
 }
 
 // Check refuses a batch if the backlog is at its limit. The leader calls it. The error wraps failure.ErrUnavailable.
