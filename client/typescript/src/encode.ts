@@ -25,19 +25,6 @@ export class TextError extends InvalidError {
   override code = "INVALID";
 }
 
-/** The node doesn't know the binary body, so no message is to blame. */
-export class OldNodeError extends InvalidError {
-  override code = "INVALID";
-  override message =
-    "the node is too old for this client library, and has stored nothing: " +
-    "upgrade all nodes first, and then the clients";
-
-  /** Reports whether a refusal of a binary body comes from such a node, which tries to read it as JSON. */
-  static explains(refusal: Error): boolean {
-    return refusal.message.startsWith("the body isn't UTF-8");
-  }
-}
-
 /** Returns the body of a request with these results of `encodeMessage` and `encodeAtomic`. */
 export function encodeBody(messages: readonly Bytes[]): Bytes {
   return concat([magic, ...messages]);

@@ -3,7 +3,7 @@
 
 import {abortable, onAbort, sleep, type Timer, yieldIfBusy} from "./async.js";
 import type {Cluster} from "./cluster.js";
-import {encodeBody, encodeMessage, OldNodeError} from "./encode.js";
+import {encodeBody, encodeMessage} from "./encode.js";
 import {ChoraleError, DeniedError, ExpiredError, InvalidError, RefusedError} from "./errors.js";
 import type {Failure, Group, Outputs} from "./group.js";
 import {type Bytes, copyMessage, type Delivery} from "./message.js";
@@ -365,7 +365,6 @@ export class Lease {
     try {
       await this.#send({...progress, dead_letter: this.group.options.deadLetter}, outputs);
     } catch (error) {
-      if (error instanceof OldNodeError) throw error;
       const isRefusal = error instanceof InvalidError || error instanceof DeniedError || error instanceof RefusedError;
       if (outputs && isRefusal && !["LEASE_LOST", "NO_GROUP", "POSITION_DIFFERS"].includes(error.code)) return error;
       throw error;

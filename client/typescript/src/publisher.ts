@@ -1,7 +1,7 @@
 import {abortable, type Abortable, backgroundTimer, onAbort, type Timer, unlessStalled} from "./async.js";
 import {checkedInteger, checkFields, checkPositive} from "./check.js";
 import type {Cluster} from "./cluster.js";
-import {encodeAtomic, encodeBody, encodeMessage, OldNodeError, TextError} from "./encode.js";
+import {encodeAtomic, encodeBody, encodeMessage, TextError} from "./encode.js";
 import {BatchError, BufferFullError, InvalidError, QuotaError, UnavailableError, UncertainError} from "./errors.js";
 import {type ChoraleError, ClosedError, ConditionError} from "./errors.js";
 import type {Ack, Bytes, Message} from "./message.js";
@@ -224,7 +224,7 @@ export class Publisher {
 
         // A node refuses a whole request for one bad message. Halving finds it, and stores the others in order.
         const mayBeOneMessage = error instanceof InvalidError || error.code === "DENIED";
-        if (mayBeOneMessage && entries.length > 1 && !(error instanceof OldNodeError)) {
+        if (mayBeOneMessage && entries.length > 1) {
           const half = entries.length >> 1;
           parts.unshift(entries.slice(0, half), entries.slice(half));
           continue;

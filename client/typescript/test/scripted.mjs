@@ -543,13 +543,6 @@ testBoth("calls of all kinds share a request, and each gets its own outcomes", a
   assert.deepEqual(client.stats, {published: 5, received: 0, retries: 1});
 });
 
-testBoth("a node that doesn't know the binary body is named as the cause", async (t, dial) => {
-  const node = await startNode(t, refuse(400, "INVALID", {message: "the body isn't UTF-8: encode it"}));
-  const {outcomes} = await dial(node.address).publishMany([{topic: "a"}, {topic: "b"}]).catch((error) => error);
-  for (const error of outcomes) assert.match(String(error), /^InvalidError: the node is too old/);
-  assert.equal(node.requests.length, 1);
-});
-
 test("a second burst of calls reuses the connections of the first", async (t) => {
   const waiting = [];
   const node = await startNode(t, (response) => {

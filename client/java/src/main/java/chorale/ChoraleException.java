@@ -7,11 +7,6 @@ package chorale;
 public class ChoraleException extends RuntimeException {
     private static final long serialVersionUID = 1;
 
-    /** A node that doesn't know {@link Body} takes it for JSON, and says this. */
-    private static final String OLD_NODE_SAYS = "the body isn't UTF-8";
-    private static final String OLD_NODE = "the node is too old for this client library, and has stored nothing: "
-            + "upgrade all nodes first, and then the clients";
-
     private final String code;
 
     public ChoraleException(String code, String message) {
@@ -26,11 +21,7 @@ public class ChoraleException extends RuntimeException {
 
     /** Reports whether one message of a publish can have caused this refusal of the whole request. */
     boolean isAboutMessage() {
-        return (this instanceof InvalidException && !isFromOldNode()) || code.equals("DENIED");
-    }
-
-    boolean isFromOldNode() {
-        return OLD_NODE.equals(getMessage());
+        return this instanceof InvalidException || code.equals("DENIED");
     }
 
     ChoraleException causedBy(Throwable cause) {
@@ -41,7 +32,7 @@ public class ChoraleException extends RuntimeException {
     /** Returns the exception for an error of the HTTP API. Within a stream or a batch, the status is 2xx. */
     static ChoraleException from(int status, Json error) {
         String code = error.text("code");
-        String message = error.text("message").startsWith(OLD_NODE_SAYS) ? OLD_NODE : error.text("message");
+        String message = error.text("message");
         return switch (code) {
             case "CONDITION_FAILED", "CHANGED", "TOO_OLD" ->
                 new ConditionException(code, message, (int) error.number("index"), error.number("last_seq"));

@@ -127,7 +127,7 @@ final class Commits {
             boolean aboutLease = Set.of("LEASE_LOST", "NO_GROUP", "POSITION_DIFFERS").contains(e.code());
             boolean aboutToken = e instanceof DeniedException && !e.code().equals("DENIED");
             boolean hasOutputs = outputs.stream().anyMatch(encoded -> encoded.length > 0);
-            if (!hasOutputs || aboutLease || aboutToken || e.isFromOldNode()) {
+            if (!hasOutputs || aboutLease || aboutToken) {
                 throw e;
             }
             return e;

@@ -272,13 +272,6 @@ class PublisherTest {
     }
 
     @Test
-    void explainsThatANodeIsTooOld() {
-        node.serve(request -> request.reply(400, "{'code':'INVALID','message':'the body isn\\u0027t UTF-8'}"));
-        var error = assertThrows(BatchException.class, () -> client.publishMany(List.of(MESSAGE, MESSAGE)));
-        assertTrue(error.getMessage().contains("upgrade all nodes first"), error.getMessage());
-    }
-
-    @Test
     void replacesAForgottenProducerOnlyIfNothingCanBeStored() throws Exception {
         var safe = publisher.publishAsync(MESSAGE);
         var first = node.take();
