@@ -77,7 +77,7 @@ export class ViolationError extends ChoraleError {
   override name = "ViolationError";
 }
 
-/** The client or the publisher can't be used any more. */
+/** The client or the publisher can't be used any more. If a message has ended it, that error is the cause. */
 export class ClosedError extends ChoraleError {
   override name = "ClosedError";
 }

@@ -62,6 +62,11 @@ export class Producer {
     return this.givenName !== undefined;
   }
 
+  /** Ends a named producer, because a message that it was given has taken no number, or may have taken none. */
+  endIfNamed(cause: unknown): void {
+    if (this.isNamed) this.#failure ??= cause instanceof ProducerError ? cause : endedAt(cause);
+  }
+
   /** Returns an outcome for each atomic batch. If it throws anything but UncertainError, nothing was stored. */
   async send(load: Load, signal?: AbortSignal): Promise<Outcome[]> {
     await this.open(signal);
@@ -101,12 +106,8 @@ export class Producer {
     if (request.uncertain && (error instanceof ProducerError || !(await this.#provesUnused(number)))) {
       throw this.#giveUp(error);
     }
-    if (!(error instanceof ProducerError)) throw error;
+    if (!(error instanceof ProducerError) || this.isNamed) throw error;
 
-    if (this.givenName) {
-      this.#failure = error;
-      throw error;
-    }
     this.#startOver();
     const wasIdleTooLong = error.code === "PRODUCER_UNKNOWN" && number > 1n;
     if (wasIdleTooLong) return this.send(load, signal);
@@ -148,11 +149,6 @@ export class Producer {
   /** Gives up on a request whose outcome is unknown, and returns the error for its callers. */
   #giveUp(cause: unknown): Error {
     this.#fence();
-    if (this.firstNumber !== undefined) {
-      // The next message must not take this one's.
-      const advice = "create a publisher with that firstNumber, and publish the same messages again";
-      this.#failure = new ClosedError(`the outcome of number ${this.#nextNumber} is unknown: ${advice}`);
-    }
     return new UncertainError(`the messages may or may not be stored: ${describe(cause)}`, {cause});
   }
 
@@ -161,6 +157,12 @@ export class Producer {
     this.#instance = 0n;
     this.#nextNumber = 1n;
   }
+}
+
+/** Returns the error for the calls that follow a message without a number. */
+export function endedAt(cause: unknown): ClosedError {
+  const what = `the publisher has ended at an earlier message, whose number no other may take: ${describe(cause)}`;
+  return new ClosedError(`${what}. Create a new publisher, and continue after the result of its open()`, {cause});
 }
 
 /** Each run of an answer covers several atomic batches, whose messages have consecutive seqs if they are stored. */

@@ -5,7 +5,7 @@ import {encodeAtomic, encodeBody, encodeMessage, TextError} from "./encode.js";
 import {BatchError, BufferFullError, InvalidError, QuotaError, UnavailableError, UncertainError} from "./errors.js";
 import {type ChoraleError, ClosedError, ConditionError} from "./errors.js";
 import type {Ack, Bytes, Message} from "./message.js";
-import {type Load, type Outcome, Producer} from "./producer.js";
+import {endedAt, type Load, type Outcome, Producer} from "./producer.js";
 import {CallTimedOut, checkedCallOptions, withTimeout} from "./timeout.js";
 
 export interface PublisherOptions {
@@ -54,8 +54,12 @@ const maxBatchBytes = 1 << 20;
  * that arrive while a request is in flight share the next request.
  *
  * If a call is aborted or times out, its unsent messages are dropped. The others may still be stored, but never after
- * those of a later call. A publisher with a producer name drops none. Otherwise later messages would take their
- * numbers, and a program that counts its messages would continue at the wrong one after a restart.
+ * those of a later call.
+ *
+ * A publisher with a producer name drops none that it has accepted, and ends when a message takes no number: if the
+ * message is invalid or denied, the buffer is full, the signal was aborted before the call, or the client gives up.
+ * Later calls reject with ClosedError. Otherwise the next message would take that number: if row 2 of 3 failed, `open`
+ * would return 2 after a restart, and the program would publish row 3 again.
  */
 export class Publisher {
   readonly #cluster: Cluster;
@@ -65,6 +69,7 @@ export class Publisher {
   readonly #queue: Batch[] = []; // not yet in flight
   #lastTask: Promise<unknown> = Promise.resolve(); // never rejects
   #isClosed = false;
+  #stopped?: ClosedError; // a named publisher has refused a message. It still sends those that it has accepted.
   readonly #ending = new AbortController(); // `close` no longer waits
 
   /** @internal */
@@ -81,18 +86,14 @@ export class Publisher {
 
   /** Publishes a message, and resolves when it is on the disks of a majority. */
   async publish(message: Message, options?: Abortable): Promise<Ack> {
-    this.#checkOpen();
-    const bytes = encodeMessage(message);
-    return withTimeout(this.#cluster, checkedCallOptions(options), (signal) => this.storeAtomic(bytes, 1, signal));
+    const bytes = this.#prepare(options, () => encodeMessage(message));
+    return withTimeout(this.#cluster, options ?? {}, (signal) => this.storeAtomic(bytes, 1, signal));
   }
 
   /** Stores all messages with consecutive seqs, or none. The result has the seq of the first one. */
   async publishAtomic(messages: readonly Message[], options?: Abortable): Promise<Ack> {
-    this.#checkOpen();
-    const bytes = encodeAtomic(messages);
-    return withTimeout(this.#cluster, checkedCallOptions(options), (signal) => {
-      return this.storeAtomic(bytes, messages.length, signal);
-    });
+    const bytes = this.#prepare(options, () => encodeAtomic(messages));
+    return withTimeout(this.#cluster, options ?? {}, (signal) => this.storeAtomic(bytes, messages.length, signal));
   }
 
   /** @internal Stores the result of `encodeAtomic`, even if the client has begun to close since. */
@@ -104,12 +105,8 @@ export class Publisher {
 
   /** Publishes independent messages. If any of them fails, it rejects with a BatchError that has all outcomes. */
   async publishMany(messages: Iterable<Message>, options?: Abortable): Promise<Ack[]> {
-    this.#checkOpen();
-    if (!messages?.[Symbol.iterator]) throw new InvalidError("messages has the wrong type: pass a list");
-    const items = Array.from(messages, encodeOrRefuse);
-    const outcomes = await withTimeout(this.#cluster, checkedCallOptions(options), (signal) => {
-      return this.#submit(items, 1, signal);
-    });
+    const items = this.#prepare(options, () => encodeEach(messages));
+    const outcomes = await withTimeout(this.#cluster, options ?? {}, (signal) => this.#submit(items, 1, signal));
 
     const cause = outcomes.find((outcome): outcome is Error => outcome instanceof Error);
     if (!cause) return outcomes as Ack[];
@@ -154,20 +151,40 @@ export class Publisher {
   #checkOpen(): void {
     this.#cluster.closed.throwIfAborted();
     if (this.#isClosed) throw new ClosedError("the publisher is closed");
+    if (this.#stopped) throw this.#stopped;
+  }
+
+  /** Checks a call, and returns its encoded messages. */
+  #prepare<T>(options: Abortable | undefined, encode: () => T): T {
+    this.#checkOpen();
+    try {
+      checkedCallOptions(options);
+      return encode();
+    } catch (error) {
+      throw this.#refuse(error);
+    }
+  }
+
+  /** Stops a named publisher at a message that it doesn't accept, and returns that message's error. */
+  #refuse<T>(error: T): T {
+    if (this.#producer.isNamed) this.#stopped ??= endedAt(error);
+    return error;
   }
 
   /** Queues an entry with this many messages for each item that isn't an error, and returns all outcomes. */
   #submit(items: (Bytes | Error)[], messages: number, signal?: AbortSignal): Promise<Outcome[]> {
     if (items.length === 0) return Promise.resolve([]);
-    if (signal?.aborted) throw signal.reason;
+    if (signal?.aborted) throw this.#refuse(signal.reason);
     if (this.#bufferedBytes >= this.#maxBufferedBytes) {
-      throw new BufferFullError("the publisher's buffer is full: wait for earlier calls, or raise maxBufferedBytes");
+      const advice = "wait for earlier calls, or raise maxBufferedBytes";
+      throw this.#refuse(new BufferFullError(`the publisher's buffer is full: ${advice}`));
     }
 
     const {promise: settled, resolve} = Promise.withResolvers<Outcome[]>();
     const call: Call = {signal, outcomes: new Array(items.length), unsettled: items.length, sent: 0, resolve};
     items.forEach((item, index) => {
-      if (item instanceof Error) report(call, index, item);
+      if (this.#stopped) report(call, index, this.#stopped);
+      else if (item instanceof Error) report(call, index, this.#refuse(item));
       else this.#enqueue({bytes: item, messages, call, index});
     });
     if (!signal) return settled;
@@ -229,6 +246,7 @@ export class Publisher {
           parts.unshift(entries.slice(0, half), entries.slice(half));
           continue;
         }
+        this.#producer.endIfNamed(error);
         for (const entry of entries) this.#settle(entry, error);
 
         // If the client has given up waiting, each later request would wait as long again.
@@ -307,6 +325,11 @@ export class Publisher {
 function report(call: Call, index: number, outcome: Outcome): void {
   call.outcomes[index] = outcome;
   if (--call.unsettled === 0) call.resolve(call.outcomes);
+}
+
+function encodeEach(messages: Iterable<Message>): (Bytes | Error)[] {
+  if (!messages?.[Symbol.iterator]) throw new InvalidError("messages has the wrong type: pass a list");
+  return Array.from(messages, encodeOrRefuse);
 }
 
 function encodeOrRefuse(message: Message): Bytes | Error {

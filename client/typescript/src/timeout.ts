@@ -41,5 +41,6 @@ async function runUntil<T>(cluster: Cluster, ms: number, signal: AbortSignal | u
 /** Checks the options of a call that has no others. */
 export function checkedCallOptions(options: Abortable = {}): Abortable {
   checkFields(options, callOptionNames);
+  checkPositive({timeoutMs: options.timeoutMs});
   return options;
 }

@@ -490,6 +490,78 @@ testBoth("a named producer keeps the messages of calls that have left, and their
   assert.equal((await publisher.publish({topic: "3"})).seq, 3n);
 });
 
+// Starts a node that opens producers, and stores the messages of each request unless `fault` returns another step.
+async function startFeedNode(t, fault = hang) {
+  const stored = [];
+  const {address} = await startNode(t, (response, request) => {
+    if (request.path !== "/v1/messages") return send(line({instance: 0, last_number: stored.length}))(response);
+    const topics = request.messages.map(({topic}) => topic);
+    const step = fault(topics);
+    if (!step) stored.push(...topics);
+    (step ?? store)(response, request);
+  });
+  return {address, stored};
+}
+
+testBoth("a named publisher ends at each message that it doesn't accept, and stores those before", async (t, dial) => {
+  const bad = {topic: "bad", payload: "\ud800"};
+  const ways = [
+    ["InvalidError", (publisher) => publisher.publish(bad)],
+    ["InvalidError", (publisher) => publisher.publish({topic: "bad"}, {timeoutMs: -1})],
+    ["InvalidError", (publisher) => publisher.publishAtomic([])],
+    ["InvalidError", (publisher) => publisher.publishMany([{topic: "bad", payload: 7}])],
+    ["BatchError", (publisher) => publisher.publishMany([bad, {topic: "later"}])],
+    ["AbortError", (publisher) => publisher.publish({topic: "bad"}, {signal: AbortSignal.abort(), timeoutMs: 1e6})],
+    ["BufferFullError", (publisher) => publisher.publish({topic: "bad"}), 1],
+  ];
+  for (const [want, fail, maxBufferedBytes] of ways) {
+    const node = await startFeedNode(t);
+    const publisher = dial(node.address).publisher({producer: "p", maxBufferedBytes});
+    const calls = [publisher.publish({topic: "first"}), fail(publisher), publisher.publish({topic: "later"})];
+    assert.deepEqual(await outcomesOf(calls), ["stored", want, "ClosedError"], String(fail));
+
+    await assert.rejects(publisher.publish({topic: "later"}), {name: "ClosedError", message: /its open\(\)/});
+    await assert.rejects(publisher.open(), chorale.ClosedError);
+    assert.deepEqual(node.stored, ["first"]);
+  }
+});
+
+testBoth("a named publisher ends at each message that a node refuses, or that it gives up on", async (t, dial) => {
+  const advance = stopClock(t);
+  const afterAnHour = (step) => (response) => step(response, advance(3600_000));
+  const ways = [
+    ["InvalidError", refuse(413, "TOO_LARGE")],
+    ["DeniedError", refuse(403, "DENIED")],
+    ["DeniedError", refuse(401, "UNAUTHENTICATED")],
+    ["OtherClusterError", refuse(409, "OTHER_CLUSTER")],
+    ["QuotaError", afterAnHour(refuse(429, "QUOTA_EXCEEDED"))],
+    ["UnavailableError", afterAnHour(refuse(503, "UNAVAILABLE"))],
+    ["UncertainError", afterAnHour(cut)],
+  ];
+  for (const [want, step] of ways) {
+    const node = await startFeedNode(t, (topics) => topics.includes("bad") ? step : undefined);
+    const publisher = dial(node.address, {onWait: hang}).publisher({producer: "p"});
+    await publisher.publish({topic: "first"});
+
+    const large = {topic: "queued", payload: "x".repeat(1 << 20)}; // it gets a request of its own
+    const calls = [{topic: "bad"}, {topic: "along"}, large].map((message) => publisher.publish(message));
+    const outcomes = await outcomesOf(calls);
+    assert.ok(outcomes[0] === want && !outcomes.includes("stored"), `${want}: ${outcomes}`);
+
+    const error = await publisher.publish({topic: "later"}).catch((error) => error);
+    assert.deepEqual([error.name, error.cause?.name, node.stored], ["ClosedError", want, ["first"]]);
+  }
+});
+
+testBoth("a named publisher continues after a refusal that has taken a number", async (t, dial) => {
+  const outcomes = [{count: 1, code: "CONDITION_FAILED"}];
+  const refusal = (response) => response.setHeader("Chorale-Next-Number", "2").end(line({outcomes}));
+  const node = await startFeedNode(t, ([topic]) => topic === "bad" ? refusal : undefined);
+  const publisher = dial(node.address).publisher({producer: "p"});
+  await assert.rejects(publisher.publish({topic: "bad"}), chorale.ConditionError);
+  assert.equal((await publisher.publish({topic: "later"})).seq, 2n);
+});
+
 testBoth("a publish that times out between refusals is dropped, and its error names the cause", async (t, dial) => {
   const node = await startNode(t, refuse(503, "NOT_READY", {message: "no leader"}), store);
   const client = dial(node.address, {stallTimeoutMs: Infinity, onWait: (wait) => wait && expire()});

@@ -3,6 +3,7 @@ package chorale;
 import java.time.Duration;
 import java.util.ArrayDeque;
 import java.util.ArrayList;
+import java.util.Collections;
 import java.util.Deque;
 import java.util.List;
 import java.util.concurrent.CompletableFuture;
@@ -41,9 +42,9 @@ final class BatchingPublisher implements Publisher {
         Ack ack;
         RuntimeException failure;
 
-        Entry(List<Message> batch, CompletableFuture<Ack> future) {
-            encoded = Body.batch(batch);
-            messages = batch.size();
+        Entry(byte[] encoded, int messages, CompletableFuture<Ack> future) {
+            this.encoded = encoded;
+            this.messages = messages;
             this.future = future;
         }
 
@@ -80,6 +81,7 @@ final class BatchingPublisher implements Publisher {
     private final Deque<Entry> queue = new ArrayDeque<>();
     private boolean sending;
     private boolean closed;
+    private Throwable stoppedAt; // why a named publisher has refused a message. It still sends the accepted ones.
     private CountDownLatch lastDone = new CountDownLatch(0); // of the newest entry
 
     BatchingPublisher(Producer producer, Duration timeout) {
@@ -90,6 +92,7 @@ final class BatchingPublisher implements Publisher {
 
     @Override
     public long open() {
+        checkNotStopped();
         if (timeout == null) {
             return producer.open();
         }
@@ -110,12 +113,12 @@ final class BatchingPublisher implements Publisher {
 
     @Override
     public Ack publish(Message message) {
-        return store(List.of(message), timeout);
+        return store(Collections.singletonList(message), timeout);
     }
 
     @Override
     public CompletableFuture<Ack> publishAsync(Message message) {
-        return start(List.of(message), timeout);
+        return start(Collections.singletonList(message), timeout);
     }
 
     @Override
@@ -220,7 +223,7 @@ final class BatchingPublisher implements Publisher {
         Limit limit = Limit.of(within);
         var future = new CompletableFuture<Ack>();
         try {
-            var entry = new Entry(batch, future);
+            Entry entry = newEntry(batch, future);
             enqueue(entry, limit);
             if (within != null) {
                 Future<?> alarm = Alarms.at(limit.began() + within.toNanos(), () -> {
@@ -237,7 +240,7 @@ final class BatchingPublisher implements Publisher {
 
     /** Publishes an atomic batch. If the publisher is idle, the caller sends it, which saves two thread switches. */
     Ack store(List<Message> batch, Duration within) {
-        var entry = new Entry(batch, null);
+        Entry entry = newEntry(batch, null);
         Limit limit = Limit.of(within);
         if (within == null && tryStartSending(entry)) {
             sendInCaller(entry);
@@ -255,7 +258,7 @@ final class BatchingPublisher implements Publisher {
         Limit limit = Limit.of(within);
         List<Entry> entries = new ArrayList<>(messages.size());
         for (Message message : messages) {
-            entries.add(new Entry(List.of(message), null));
+            entries.add(newEntry(Collections.singletonList(message), null));
         }
 
         int queued = 0;
@@ -272,6 +275,33 @@ final class BatchingPublisher implements Publisher {
             throw queued == 0 ? e : new UncertainException("the publisher was closed during the call").causedBy(e);
         }
         return results(entries);
+    }
+
+    private Entry newEntry(List<Message> batch, CompletableFuture<Ack> future) {
+        try {
+            return new Entry(Body.batch(batch), batch.size(), future);
+        } catch (RuntimeException | Error e) {
+            refuse(e);
+            throw e;
+        }
+    }
+
+    /** Stops a named publisher at a message that it doesn't accept, and returns that message's error. */
+    private <T extends Throwable> T refuse(T error) {
+        synchronized (queue) {
+            if (producer.named && stoppedAt == null) {
+                stoppedAt = error;
+            }
+        }
+        return error;
+    }
+
+    private void checkNotStopped() {
+        synchronized (queue) {
+            if (stoppedAt != null) {
+                throw Producer.endedAt(stoppedAt);
+            }
+        }
     }
 
     private static List<Ack> results(List<Entry> entries) {
@@ -330,6 +360,9 @@ final class BatchingPublisher implements Publisher {
         } catch (InterruptException e) {
             unfinished = producer.needsRepeat();
             throw e;
+        } catch (RuntimeException | Error e) {
+            producer.endIfNamed(e);
+            throw e;
         } finally {
             if (!unfinished) {
                 entry.done.countDown();
@@ -340,7 +373,7 @@ final class BatchingPublisher implements Publisher {
 
     private boolean tryStartSending(Entry entry) {
         synchronized (queue) {
-            if (sending || closed) {
+            if (sending || closed || stoppedAt != null) {
                 return false;
             }
             sending = true;
@@ -364,17 +397,19 @@ final class BatchingPublisher implements Publisher {
     }
 
     private void enqueue(Entry entry, Limit limit) {
+        checkNotStopped(); // before the wait for room, which can be long
         try {
             if (!room.tryAcquire(entry.weight(), limit.nanosLeft(), TimeUnit.NANOSECONDS)) {
-                throw notSent(limit);
+                throw refuse(notSent(limit));
             }
         } catch (InterruptedException e) {
-            throw Scope.interrupted();
+            throw refuse(Scope.interrupted());
         }
 
         synchronized (queue) {
-            if (closed) {
+            if (closed || stoppedAt != null) {
                 room.release(entry.weight());
+                checkNotStopped();
                 throw new ClosedException("the publisher or its client is closed: create another one");
             }
             queue.add(entry);
@@ -438,6 +473,7 @@ final class BatchingPublisher implements Publisher {
                 send(batch.subList(batch.size() / 2, batch.size()));
                 return;
             }
+            producer.endIfNamed(e);
             batch.forEach(entry -> entry.failure = e);
             Throwable cause = e instanceof UncertainException ? e.getCause() : e;
             if (cause instanceof UnavailableException || cause instanceof QuotaException) {
@@ -473,6 +509,7 @@ final class BatchingPublisher implements Publisher {
 
     /** Moves the queue into the batch, and fails what has no outcome. Otherwise, each batch would wait as long. */
     private void giveUp(List<Entry> batch, Throwable why) {
+        producer.endIfNamed(why);
         synchronized (queue) {
             batch.addAll(queue);
             queue.clear();

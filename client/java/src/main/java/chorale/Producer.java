@@ -70,7 +70,6 @@ final class Producer {
             return submit(body, batches);
         } catch (ProducerException e) {
             if (named) {
-                failure = e;
                 throw e;
             }
 
@@ -83,9 +82,26 @@ final class Producer {
         }
     }
 
-    /** Reports whether the next request must be the same as the last one, which an interrupt has left unanswered. */
+    /**
+     * Reports whether the next request must be the same as the last one, which an interrupt has ended. That is so if it
+     * was left unanswered, or if its messages must keep their numbers.
+     */
     synchronized boolean needsRepeat() {
-        return interrupted;
+        return interrupted || named;
+    }
+
+    /** Ends a named producer, because a message that it was given has taken no number, or may have taken none. */
+    synchronized void endIfNamed(Throwable cause) {
+        if (named && failure == null) {
+            failure = cause instanceof ProducerException refusal ? refusal : endedAt(cause);
+        }
+    }
+
+    /** Returns the error for the calls that follow a message without a number. */
+    static ChoraleException endedAt(Throwable cause) {
+        return new ClosedException("the publisher has ended at an earlier message, whose number no other may take: "
+                + cause.getMessage() + ". Create a new publisher, and continue after the result of its open()")
+                .causedBy(cause);
     }
 
     /** Ends the request in flight, and makes all later ones fail. */
@@ -129,7 +145,7 @@ final class Producer {
             if (e instanceof ChoraleException refusal && refusal.isAboutMessage() && fenceFindsNothingStored()) {
                 throw e;
             }
-            abandonRequest();
+            isOpen = false;
             throw new UncertainException("the messages may or may not be stored: " + e.getMessage()).causedBy(e);
         }
     }
@@ -154,14 +170,6 @@ final class Producer {
             return fence() == number - 1;
         } catch (ChoraleException e) {
             return false;
-        }
-    }
-
-    private void abandonRequest() {
-        isOpen = false;
-        if (firstNumber > 0) { // the program relies on the number of each message
-            failure = new ClosedException("the outcome of number " + number
-                    + " is unknown: create a publisher with that first number, and publish the same messages again");
         }
     }
 

@@ -9,11 +9,16 @@ import java.util.concurrent.CompletableFuture;
  * <p>It has one request in flight. Messages that arrive meanwhile go into the next one, so use {@link #publishAsync}
  * for throughput. A message that the cluster refuses fails alone. If the client gives up in an outage, the messages
  * that are waiting can fail, too.
+ *
+ * <p>A publisher with a producer name ends when a message takes no number: if the message is invalid or denied, the
+ * call times out or is interrupted before the publisher has accepted it, or the client gives up. Later calls get
+ * {@link ClosedException}. Otherwise the next message would take that number: if row 2 of 3 failed, {@link #open}
+ * would return 2 after a restart, and the program would publish row 3 again.
  */
 public interface Publisher extends AutoCloseable {
     /**
      * Takes over the producer now, instead of at the first publish. Returns the last number that earlier publishers
-     * have used, or 0. Each message or atomic batch that is stored uses one number. One that fails may use none.
+     * have used, or 0. Each message or atomic batch that is stored uses one number. So does a failed condition.
      */
     long open();
 

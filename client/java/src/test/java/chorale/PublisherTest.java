@@ -10,9 +10,12 @@ import static org.junit.jupiter.api.Assertions.assertTrue;
 import java.time.Duration;
 import java.util.List;
 import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.CompletionException;
 import java.util.concurrent.CopyOnWriteArrayList;
 import java.util.concurrent.TimeUnit;
 import java.util.concurrent.atomic.AtomicInteger;
+import java.util.function.Consumer;
+import java.util.stream.Stream;
 import org.junit.jupiter.api.AfterEach;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.Timeout;
@@ -157,7 +160,7 @@ class PublisherTest {
 
     @Test
     void anInterruptFailsOnlyItsOwnCaller() throws Exception {
-        Publisher numbered = client.publisher("p", 1); // it can't continue after an unknown outcome
+        Publisher numbered = client.publisher("p"); // it can't continue after an unknown outcome
         var interrupted = Background.start(() -> numbered.publish(MESSAGE));
         node.take().reply(200, "{}");
         node.take().reply(200, "{}");
@@ -205,6 +208,116 @@ class PublisherTest {
             assertEquals(Integer.toString(row), request.header("Chorale-Number"));
             request.store();
         }
+    }
+
+    /** Returns a publisher whose producer is open, and has no messages yet. */
+    private Publisher openNamed(Client of) throws Exception {
+        Publisher named = of.publisher("p");
+        var opening = Background.start(named::open);
+        node.take().reply(200, "{}");
+        node.take().reply(200, "{}");
+        opening.get();
+        return named;
+    }
+
+    private static void assertEnded(Publisher named, Class<? extends Throwable> cause) {
+        assertInstanceOf(cause, assertThrows(ClosedException.class, () -> named.publish(MESSAGE)).getCause());
+        assertInstanceOf(cause, Background.assertFails(ClosedException.class, named.publishAsync(MESSAGE)).getCause());
+        assertThrows(ClosedException.class, named::open);
+    }
+
+    @Test
+    void aNamedPublisherEndsAtAMessageThatItDoesNotAccept() throws Exception {
+        Message bad = Message.of("\ud800", "");
+        List<Consumer<Publisher>> ways = List.of(p -> p.publish(bad), p -> p.publishAsync(bad).join(),
+                p -> p.publishMany(List.of(MESSAGE, bad)), p -> p.publishAtomic(List.of()), p -> p.publish(null), p -> {
+                    Thread.currentThread().interrupt();
+                    p.publishAsync(MESSAGE);
+                });
+
+        for (var way : ways) {
+            Publisher named = openNamed(client);
+            var earlier = named.publishAsync(MESSAGE);
+            Throwable error = assertThrows(RuntimeException.class, () -> way.accept(named));
+            Thread.interrupted();
+
+            node.take().store();
+            assertEquals(1, earlier.get().seq());
+            assertEnded(named, (error instanceof CompletionException ? error.getCause() : error).getClass());
+        }
+    }
+
+    @Test
+    void aNamedPublisherEndsIfACallTimesOutAtAFullBuffer() throws Exception {
+        Publisher named = client.withTimeout(Duration.ofMillis(1)).publisher("p");
+        Background.assertFails(UncertainException.class, named.publishAsync(Message.of("t", new byte[8 << 20])));
+        assertThrows(UnavailableException.class, () -> named.publish(MESSAGE));
+        assertEnded(named, UnavailableException.class);
+        node.serve(request -> request.reply(403, "{'code':'DENIED'}")); // so that closing needn't wait
+    }
+
+    @Test
+    void aNamedPublisherEndsAtAMessageThatANodeRefuses() throws Exception {
+        Publisher named = openNamed(client);
+        named.publishAsync(MESSAGE);
+        var first = node.take();
+        var calls = Stream.generate(() -> named.publishAsync(MESSAGE)).limit(4).toList();
+        first.store();
+
+        node.take().reply(413, "{'code':'TOO_LARGE'}"); // all four
+        node.take().reply(413, "{'code':'TOO_LARGE'}"); // the first two
+        node.take().store();
+        node.take().reply(413, "{'code':'TOO_LARGE'}");
+        node.serve(ScriptedNode.Exchange::store);
+
+        assertEquals(2, calls.get(0).get().seq());
+        Background.assertFails(InvalidException.class, calls.get(1));
+        Background.assertFails(ClosedException.class, calls.get(2));
+        Background.assertFails(ClosedException.class, calls.get(3));
+        assertEnded(named, InvalidException.class);
+    }
+
+    @Test
+    void aNamedPublisherEndsIfTheClientGivesUp() throws Exception {
+        var status = new AtomicInteger();
+        node.serve(request -> {
+            if (!request.target().contains("messages")) {
+                request.reply(200, "{}");
+            } else if (status.get() == 201) {
+                request.store();
+            } else {
+                request.reply(status.get(), "{'code':'SOME_FAILURE'}");
+            }
+        });
+
+        try (Client impatient = Client.dial(node.options().giveUpAfter(Duration.ofMillis(200)))) {
+            for (int failing : List.of(429, 503, 504)) {
+                Publisher blocking = impatient.publisher("p");
+                Publisher async = impatient.publisher("q");
+                status.set(failing);
+                var thrown = assertThrows(ChoraleException.class, () -> blocking.publish(MESSAGE));
+                var failed = Background.assertFails(ChoraleException.class, async.publishAsync(MESSAGE));
+
+                status.set(201);
+                assertEnded(blocking, thrown.getClass());
+                assertEnded(async, failed.getClass());
+            }
+        }
+    }
+
+    @Test
+    void anInterruptKeepsTheNumberOfAMessageThatWasNotSentYet() throws Exception {
+        Publisher named = client.publisher("p");
+        var interrupted = Background.start(() -> named.publish(MESSAGE));
+        node.take(); // the publisher is still opening its producer
+        interrupted.thread().interrupt();
+        Background.assertFails(InterruptException.class, interrupted.future());
+
+        var next = named.publishAsync(MESSAGE);
+        node.take().reply(200, "{}");
+        node.take().reply(200, "{}");
+        node.serve(ScriptedNode.Exchange::store);
+        assertEquals(2, next.get().seq());
     }
 
     @Test
