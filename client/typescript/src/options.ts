@@ -8,8 +8,9 @@ export interface Options {
    * The secret of a token, a JWT, or a function that gets one. It needs TLS, except on loopback.
    *
    * The client calls the function before its first request, and again when a node no longer accepts the result. All
-   * results must belong to the same user or token, because each has its own producers. If the function fails, the
-   * client retries. To end the waiting calls instead, as after a sign-out, throw DeniedError.
+   * results must belong to the same user or token, because each has its own producers. If the function fails, or
+   * a node refuses its new result, the client waits and retries as in an outage. To end the waiting calls instead, as
+   * after a sign-out, throw DeniedError. A refused string fails at once.
    *
    * In Node.js, the default comes from $CHORALE_TOKEN or $CHORALE_TOKEN_FILE, unless you pass `tlsCert`.
    */
@@ -46,7 +47,7 @@ export interface Options {
 /** Why the client waits. It reports a quota only if no call waits for another reason. */
 export interface Wait {
   /**
-   * - "outage": a node or the token function has failed, and the client tries again.
+   * - "outage": a node or the token function has failed, or a node refuses its token, and the client tries again.
    * - "quota": a quota slows the client down.
    * - "connections": the node works, but the browser seems to have no free connection to it. Use HTTP/2.
    */

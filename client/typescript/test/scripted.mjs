@@ -722,16 +722,82 @@ testBoth("concurrent calls share the renewal of a token, and retry one that fail
   assert.equal(calls, 3);
 });
 
-testBoth("a subscription continues with a new token, until a fresh one is refused", async (t, dial) => {
+testBoth("a subscription continues with a new token, until it lacks the right", async (t, dial) => {
   const expired = line({event: "error", code: "TOKEN_EXPIRED"});
   const node = await startNode(
-    t, send(opened(0), message(1), expired), send(opened(1), message(2), expired), refuse(401, "TOKEN_EXPIRED"));
+    t, send(opened(0), message(1), expired), send(opened(1), message(2), expired), refuse(403, "DENIED"));
   let calls = 0;
   const subscription = await dial(node.address, {token: () => `t${++calls}`, onWait: assert.fail}).subscribe("t");
 
   await assert.rejects(collect(subscription), chorale.DeniedError);
   assert.equal(subscription.position, at(2));
-  assert.deepEqual(header(node, "authorization"), ["Bearer t1", "Bearer t2", "Bearer t3", "Bearer t4"]);
+  assert.deepEqual(header(node, "authorization"), ["Bearer t1", "Bearer t2", "Bearer t3"]);
+});
+
+testBoth("calls, publishers, subscriptions and members wait until their function has a valid token", async (t, dial) => {
+  const [valid, streams, refused] = [{token: "old"}, [], new Set()];
+  const node = await startNode(t, (response, request) => {
+    const {path, headers, query} = request;
+    if (headers.authorization !== `Bearer ${valid.token}`) {
+      if (waits.length > 0) refused.add(query.group ? `group ${path}` : `${path} ${request.messages.length}`);
+      return refuse(401, "UNAUTHENTICATED", {message: "the secret was rotated"})(response);
+    }
+    if (path === "/v1/status" || path === "/v1/commit/") return send("{}")(response);
+    if (path === "/v1/messages/") return send(message(1, "got"))(response);
+    if (request.messages.length > 0) return store(response, request);
+
+    streams.push(response);
+    if (path === "/v1/join/") {
+      return sendAndHang(query.again === "true" ? opened(0) : event("leased", 0, {slot: 0, lease: 1}))(response);
+    }
+    sendAndHang(opened(0), valid.token === "new" ? message(1, "read") : "")(response);
+  });
+
+  let token = "old";
+  const waits = [];
+  const client = dial(node.address, {token: () => token, stallTimeoutMs: Infinity, onWait: (wait) => waits.push(wait)});
+  t.after(() => client.close());
+  const consumer = client.consumer("g", "t", {timeoutMs: 120000});
+  const running = consumer.run(() => consumer.stop());
+  const read = (await client.subscribe("t"))[Symbol.asyncIterator]().next();
+  await until(() => streams.length === 3 && client.state === "connected");
+
+  valid.token = "new";
+  streams.forEach((stream) => stream.end(toFrames(line({event: "error", code: "UNAUTHENTICATED"}))));
+  const [got, published] = [client.get("t"), client.publish("t")];
+  await until(() => refused.size === 6 && client.state === "disconnected"); // with the status
+  assert.deepEqual([waits[0].reason, waits[0].error.cause.name], ["outage", "DeniedError"]);
+  assert.match(waits[0].error.message, /the secret was rotated/);
+
+  token = "new";
+  assert.deepEqual([(await got).text(), (await published).seq, (await read).value.text()], ["got", 1n, "read"]);
+  await running;
+  await until(() => client.state === "connected");
+  assert.equal(consumer.stats.handled, 1);
+});
+
+testBoth("a refused token fails at once if it is fixed, and otherwise when the client gives up", async (t, dial) => {
+  const advance = stopClock(t);
+  const node = await startNode(t, (response) => {
+    advance(50_000);
+    refuse(401, "UNAUTHENTICATED", {message: "unknown secret"})(response);
+  });
+  await assert.rejects(dial(node.address, {token: "t"}).get("t"), chorale.DeniedError);
+  assert.equal(node.requests.length, 1);
+
+  const client = dial(node.address, {token: () => "t", onWait: hang});
+  for (const call of [() => client.get("t"), () => client.publish("t"), () => client.subscribe("t")]) {
+    await assert.rejects(call(), {name: "UnavailableError", message: /refuses the token: unknown secret/});
+  }
+  assert.equal(node.requests.length, 1 + 3 * 3);
+});
+
+testBoth("a large publish that breaks gets a new token, because it may have missed a refusal", async (t, dial) => {
+  const node = await startNode(t, cut, store);
+  let calls = 0;
+  const options = {token: () => `t${++calls}`, connectTimeoutMs: Infinity, stallTimeoutMs: Infinity};
+  await dial(node.address, options).publish("t", "x".repeat(300_000));
+  assert.deepEqual(header(node, "authorization"), ["Bearer t1", "Bearer t2"]);
 });
 
 test("a token function that hangs is called again, and DeniedError ends the call", async () => {

@@ -54,6 +54,8 @@ final class Call {
                     request.unanswered |= !refusedByNode;
                     cluster.silence.of(node).refused();
                     node = failOver(node, ChoraleException.from(response.status, error));
+                } else if (response.status == 401 && cluster.tokens.canChange()) {
+                    node = failOver(node, ChoraleException.from(response.status, response.json));
                 } else {
                     cluster.nodes.worked(node);
                     if (response.status < 300 || response.isMissing()) {

@@ -50,7 +50,7 @@ final class Cluster {
         List<URI> given = options.nodes();
         nodes = new Nodes(given, this::isReady);
         silence = new Silence(options.stallTimeout, nodes, scope, this::ping);
-        tokens = new Tokens(options.token);
+        tokens = new Tokens(options.token, options.tokenIsFixed);
         connections = new Connections(options, given, scope);
         scope.onClose(connections::clear);
         watch = new StateWatch(this, options.onState);
@@ -200,7 +200,8 @@ final class Cluster {
         String text = Objects.requireNonNullElse(why.getMessage(), why.toString());
 
         // HttpCore quotes an answer that isn't HTTP, such as the binary one from a gRPC port.
-        return "node " + node.getAuthority() + ": " + text.replaceAll("\\p{Cntrl}", "?");
+        String verb = why instanceof DeniedException ? " refuses the token: " : ": ";
+        return "node " + node.getAuthority() + verb + text.replaceAll("\\p{Cntrl}", "?");
     }
 
     static void warn(String text, Throwable cause) {

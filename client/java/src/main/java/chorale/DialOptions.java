@@ -15,6 +15,7 @@ import javax.net.ssl.SSLContext;
 public final class DialOptions implements Cloneable {
     final List<String> addresses;
     Callable<String> token;
+    boolean tokenIsFixed;
     boolean tls;
     Path tlsCa;
     Path tlsCert;
@@ -37,17 +38,21 @@ public final class DialOptions implements Cloneable {
         this.addresses = List.of(addresses);
     }
 
-    /** Sets the secret of a token, or a JWT. It needs TLS, except on loopback. */
+    /** Sets the secret of a token, or a JWT. It needs TLS, except on loopback. If it is refused, calls fail at once. */
     public DialOptions token(String secret) {
-        return token(() -> secret);
+        token = () -> secret;
+        tokenIsFixed = true;
+        return this;
     }
 
     /**
      * Sets a function that returns a token. The client calls it before the first request, and again when a node refuses
-     * the token. It retries a function that throws. The function must not use this client.
+     * the token. If the function throws, or a node also refuses its new result, the client waits and retries as in an
+     * outage. The function must not use this client.
      */
     public DialOptions token(Callable<String> function) {
         token = function;
+        tokenIsFixed = false;
         return this;
     }
 

@@ -11,11 +11,18 @@ final class Tokens {
     record Token(String secret) {}
 
     private final Callable<String> function;
+    private final boolean isFixed;
     private final ReentrantLock calling = new ReentrantLock();
     private final AtomicReference<Token> current = new AtomicReference<>();
 
-    Tokens(Callable<String> function) {
+    Tokens(Callable<String> function, boolean isFixed) {
         this.function = function;
+        this.isFixed = isFixed;
+    }
+
+    /** Reports whether a refused token may be followed by a valid one, so that it is worth waiting. */
+    boolean canChange() {
+        return function != null && !isFixed;
     }
 
     /** Returns null if the client has no token. A failure of the function is an IOException, so the caller retries. */
@@ -52,7 +59,11 @@ final class Tokens {
         }
 
         if (secret == null || !secret.strip().matches("[!-~]+")) { // anything else would change the header
-            throw new InvalidException("the token is empty or has invalid characters: pass only its secret");
+            String problem = "the token is empty or has invalid characters: pass only its secret";
+            if (isFixed) {
+                throw new InvalidException(problem);
+            }
+            throw new IOException(problem); // it may come from a file that is being replaced
         }
         return secret.strip();
     }

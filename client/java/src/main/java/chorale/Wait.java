@@ -12,7 +12,7 @@ import java.time.Duration;
 public record Wait(Reason reason, ChoraleException error, Duration duration) {
     /** The kinds of waits. */
     public enum Reason {
-        /** A node or the token function has failed, and the client tries again. */
+        /** A node or the token function has failed, or a node refuses its token, and the client tries again. */
         OUTAGE,
         /** A quota slows the client down. */
         QUOTA

@@ -18,6 +18,7 @@ import java.util.concurrent.Callable;
 import java.util.concurrent.CopyOnWriteArrayList;
 import java.util.concurrent.FutureTask;
 import java.util.concurrent.LinkedBlockingQueue;
+import java.util.concurrent.atomic.AtomicBoolean;
 import java.util.concurrent.atomic.AtomicInteger;
 import java.util.stream.IntStream;
 import java.util.stream.Stream;
@@ -31,6 +32,7 @@ import org.junit.jupiter.api.function.Executable;
 class CallTest {
     private static final String NO_MESSAGE = "{'code':'NO_MESSAGE'}";
     private static final String EXPIRED = "{'code':'TOKEN_EXPIRED'}";
+    private static final String ROTATED = "{'code':'UNAUTHENTICATED','message':'rotated'}";
 
     private final ScriptedNode node = new ScriptedNode();
 
@@ -273,19 +275,45 @@ class CallTest {
     }
 
     @Test
-    void retriesTheTokenFunctionButNotARefusedFreshToken() {
-        var calls = new AtomicInteger();
+    void waitsUntilTheFunctionHasAValidToken() throws Exception {
+        var failed = new AtomicBoolean();
+        var tokens = List.of("", "old", "old", "older", "old", "new").iterator();
         Callable<String> function = () -> {
-            if (calls.incrementAndGet() == 1) {
+            if (!failed.getAndSet(true)) {
                 throw new IOException("the backend is down");
             }
-            return "t" + calls.get();
+            return tokens.next();
         };
-        node.serve(request -> request.reply(401, EXPIRED));
+        node.serve(request -> {
+            boolean valid = request.header("Authorization").equals("Bearer new");
+            request.reply(valid ? 404 : 401, valid ? NO_MESSAGE : ROTATED);
+        });
 
-        try (Client client = Client.dial(node.options().token(function))) {
-            assertEquals("TOKEN_EXPIRED", assertThrows(DeniedException.class, () -> client.get("t")).code());
-            assertEquals(3, calls.get());
+        List<Wait> waits = new CopyOnWriteArrayList<>();
+        try (Client client = Client.dial(node.options().token(function).onWait(waits::add))) {
+            assertEquals(Optional.empty(), client.get("t"));
+        }
+        assertEquals(Wait.Reason.OUTAGE, waits.getLast().reason());
+        assertTrue(waits.getLast().toString().contains("refuses the token: rotated"), waits.toString());
+    }
+
+    @Test
+    void aRefusedTokenFailsAtOnceIfItIsFixedAndOtherwiseWhenTheClientGivesUp() {
+        node.serve(request -> request.reply(request.target().contains("secret") ? 403 : 401, ROTATED));
+        try (Client client = Client.dial(node.options().token(() -> "t").token("t"))) {
+            assertThrows(DeniedException.class, () -> client.get("t"));
+            assertEquals(0, client.stats().retries());
+        }
+        try (Client client = Client.dial(node.options().token(() -> "t"))) {
+            assertThrows(DeniedException.class, () -> client.get("secret")); // a missing right
+        }
+
+        try (Client client = Client.dial(node.options().token(() -> "t").giveUpAfter(Duration.ofMillis(500)))) {
+            ChoraleException error;
+            do { // on a slow machine, the last attempt can time out
+                error = assertThrows(UnavailableException.class, () -> client.get("t"));
+            } while (error.getCause() instanceof IOException);
+            assertTrue(error.getMessage().contains("refuses the token: rotated"), error.getMessage());
         }
     }
 

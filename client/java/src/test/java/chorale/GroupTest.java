@@ -11,6 +11,7 @@ import java.util.Arrays;
 import java.util.HashMap;
 import java.util.List;
 import java.util.Map;
+import java.util.UUID;
 import java.util.Set;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.ConcurrentHashMap;
@@ -18,6 +19,7 @@ import java.util.concurrent.CountDownLatch;
 import java.util.concurrent.Executors;
 import java.util.concurrent.LinkedBlockingQueue;
 import java.util.concurrent.atomic.AtomicBoolean;
+import java.util.concurrent.atomic.AtomicReference;
 import java.util.stream.Collectors;
 import org.junit.jupiter.api.AfterEach;
 import org.junit.jupiter.api.Test;
@@ -149,6 +151,36 @@ class GroupTest extends RealCluster {
         ask(request("POST", "skip/").with("seq", first + 1));
         interrupted.await();
         assertEquals(List.of("a", "b"), awaitOutputs(2));
+    }
+
+    @Test
+    void aServiceWaitsForItsNewSecret() throws Exception {
+        String name = UUID.randomUUID().toString();
+        var create = new Request("POST", "tokens/").with("name", name).with("admin", root + "**");
+        var secret = new AtomicReference<>(ask(create).text("secret"));
+
+        try (Client service = Client.dial(options().token(secret::get).onWait(wait -> {}))) {
+            Publisher feed = service.publisher("feed");
+            feed.publish(message("in/0", "a"));
+            var copies = service.subscribe(root + "out").messages().iterator();
+            GroupConsumer consumer = service.consumer(options);
+            var member = Background.start(Executors.callable(() -> consumer.run(this::copy)));
+            assertEquals("a", copies.next().text());
+            var next = Background.start(copies::next);
+
+            String rotated = ask(new Request("POST", "rotate/").with("name", name)).text("secret");
+            Background.awaitThat(() -> service.state() == State.DISCONNECTED);
+            var published = feed.publishAsync(message("in/0", "b"));
+            long retries = service.stats().retries();
+            Background.awaitThat(() -> service.stats().retries() > retries + 20 || published.isDone());
+
+            secret.set(rotated);
+            published.get();
+            assertEquals("b", next.get().text());
+            Background.awaitThat(() -> service.state() == State.CONNECTED);
+            consumer.close();
+            member.get();
+        }
     }
 
     @Test

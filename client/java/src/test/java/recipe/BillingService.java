@@ -19,7 +19,10 @@ import org.springframework.context.annotation.Bean;
 import org.springframework.context.annotation.Configuration;
 import org.springframework.stereotype.Component;
 
-/** Runs a consumer in Spring Boot. Your application provides two beans: the DialOptions and the Handler. */
+/**
+ * Runs a consumer in Spring Boot. Your application provides two beans: the DialOptions and the Handler. Give the
+ * options a function for the token, such as {@code () -> Files.readString(file)}, so that the secret can change.
+ */
 @Component
 class BillingService implements SmartLifecycle, HealthIndicator, MeterBinder {
     @Configuration(proxyBeanMethods = false)
