@@ -1,12 +1,15 @@
 // Decides when a failing message becomes a dead letter. A count of attempts can't tell a bad message from a database
 // that is away, because both fail each time. So the handler says which it is, or time does.
 
-import {PermanentError, TemporaryError} from "./errors.js";
+import {PermanentError, TemporaryError, UnavailableError, UncertainError} from "./errors.js";
 import type {Group} from "./group.js";
 
 export const defaultAttempts = 3;
 const defaultDeadLetterAfterMs = 300_000; // it outlasts the restart or the failover of a database
 const maxCauses = 100; // a chain of causes can be a cycle
+
+// The errors that say whether the message is to blame. The last two mean that the handler's call has met an outage.
+const marks = [PermanentError, TemporaryError, UnavailableError, UncertainError];
 
 /** The failed attempts of one message that may become a dead letter. */
 export class Streak {
@@ -36,11 +39,11 @@ export class Streak {
   }
 }
 
-/** Returns the outermost PermanentError or TemporaryError among an error and its causes. */
+/** Returns the outermost mark among an error and its causes. */
 function findMark(error: unknown): Error | undefined {
   try {
     for (let i = 0; error && i < maxCauses; i++) {
-      if (error instanceof PermanentError || error instanceof TemporaryError) return error;
+      if (marks.some((mark) => error instanceof mark)) return error as Error;
       error = (error as Error).cause;
     }
   } catch {

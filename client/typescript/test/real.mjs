@@ -346,7 +346,7 @@ describe("groups", {concurrency: true}, () => {
       revoked.proxy,
       Object.assign(new Error(), {message: 7}),
       Object.defineProperties(new Error(), {stack: {get: assert.fail}, message: {get: assert.fail}}),
-      new UncertainError("from another call"),
+      new RefusedError("from another call"),
     ];
     const failures = [recurse, () => "no message", ...thrown.map((value) => () => Promise.reject(value))];
     t.mock.method(console, "warn", format);
@@ -391,6 +391,24 @@ describe("groups", {concurrency: true}, () => {
     await until(() => seen.length === 2);
     await stop();
     assert.deepEqual(seen, ["gaps/in/x", "gaps/in/a"]);
+  });
+
+  it("handles the other slots while a handler hangs", async () => {
+    const group = newGroup("partly");
+    await group.put("hangs");
+    let hung, release;
+    const stop = group.join((input) => {
+      if (input.text() !== "hangs") return {topic: "partly/out", payload: String(input.slot)};
+      hung = input.slot;
+      return new Promise((resolve) => release = resolve);
+    }, {slots: 4});
+    await until(() => release);
+
+    await group.put(..."abcdefgijklmnopqrstuvwxyz0123456789");
+    await until(async () => new Set(await group.outputs()).size >= 3);
+    assert.ok(!(await group.outputs()).includes(String(hung)));
+    release();
+    await stop();
   });
 
   it("stops although a handler hangs", async () => {

@@ -695,6 +695,15 @@ test("a message becomes a dead letter by its mark, or by both attempts and time"
   assert.ok(newStreak({attempts: 2}).givesUp(plain, 2) && newStreak({}, true).givesUp(plain, 3));
 });
 
+test("the client's own errors of an outage make no dead letter, unless the handler marks them", () => {
+  const givesUp = (error) => new Streak({options: {attempts: 1}, pause: new Pause()}, false).givesUp(error, 9);
+  for (const cause of [new chorale.UnavailableError(), new chorale.UncertainError()]) {
+    const errors = [cause, new Error("", {cause}), new chorale.PermanentError("", {cause})];
+    assert.deepEqual(errors.map(givesUp), [false, false, true]);
+  }
+  assert.ok(givesUp(new chorale.DeniedError()));
+});
+
 testBoth("a refusal after a lost answer is certain only if the number is unused", async (t, dial) => {
   for (const [last_number, want] of [[0, chorale.DeniedError], [1, chorale.UncertainError]]) {
     const node = await startNode(t, refuse(504, "TIMEOUT"), refuse(403, "DENIED"), send(line({last_number})));

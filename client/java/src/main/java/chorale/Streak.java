@@ -46,7 +46,7 @@ final class Streak {
     private static Throwable outermostMark(Throwable failure) {
         try {
             for (int depth = 0; failure != null && depth < MAX_CAUSES; depth++, failure = failure.getCause()) {
-                if (failure instanceof PermanentException || failure instanceof TemporaryException) {
+                if (isMark(failure)) {
                     return failure;
                 }
             }
@@ -54,5 +54,11 @@ final class Streak {
             // getCause is the program's code, too.
         }
         return null;
+    }
+
+    /** Reports whether an error says if the message is to blame. An outage that a call of the handler meets does. */
+    private static boolean isMark(Throwable failure) {
+        boolean isOutage = failure instanceof UnavailableException || failure instanceof UncertainException;
+        return isOutage || failure instanceof TemporaryException || failure instanceof PermanentException;
     }
 }

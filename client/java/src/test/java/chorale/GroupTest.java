@@ -21,6 +21,7 @@ import java.util.concurrent.LinkedBlockingQueue;
 import java.util.concurrent.atomic.AtomicBoolean;
 import java.util.concurrent.atomic.AtomicReference;
 import java.util.stream.Collectors;
+import java.util.stream.IntStream;
 import org.junit.jupiter.api.AfterEach;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.condition.EnabledIfEnvironmentVariable;
@@ -181,6 +182,26 @@ class GroupTest extends RealCluster {
             consumer.close();
             member.get();
         }
+    }
+
+    @Test
+    void aHungHandlerHoldsOnlyItsOwnSlot() throws Exception {
+        send("hangs");
+        var hung = new CompletableFuture<Integer>();
+        var released = new CountDownLatch(1);
+        join(options.slots(4), input -> {
+            if (input.message().text().equals("hangs")) {
+                hung.complete(input.slot());
+                released.await();
+            }
+            return List.of(message("out", Integer.toString(input.slot())));
+        });
+        String hungSlot = hung.get().toString();
+
+        client.publishMany(IntStream.range(0, 200).mapToObj(key -> message("in/" + key, "")).toList());
+        Background.awaitThat(() -> stored("out").stream().distinct().count() >= 3);
+        assertEquals(-1, stored("out").indexOf(hungSlot));
+        released.countDown();
     }
 
     @Test

@@ -4,6 +4,8 @@ import static org.junit.jupiter.api.Assertions.assertFalse;
 import static org.junit.jupiter.api.Assertions.assertTrue;
 
 import java.time.Duration;
+import java.util.List;
+import java.util.concurrent.CompletionException;
 import java.util.concurrent.atomic.AtomicLong;
 import org.junit.jupiter.api.Test;
 
@@ -14,6 +16,18 @@ class StreakTest {
     private final AtomicLong clock = new AtomicLong();
     private final GroupMember consumer = new GroupMember(null, new ConsumerOptions("g").deadLetter("failed"), null);
     private final Exception outage = new Exception("the database is away");
+
+    @Test
+    void anOutageOfTheClusterMakesNoDeadLetterUnlessTheHandlerMarksIt() {
+        var streak = new Streak(consumer, clock::get);
+        clock.addAndGet(HOUR);
+        for (Exception cause : List.of(new UnavailableException("down"), new UncertainException("no answer"))) {
+            assertFalse(streak.givesUp(false, 9, cause));
+            assertFalse(streak.givesUp(true, 9, new CompletionException(cause)));
+            assertTrue(streak.givesUp(false, 9, new PermanentException(cause)));
+        }
+        assertTrue(streak.givesUp(false, 9, new DeniedException("DENIED", "no right")));
+    }
 
     @Test
     void theTimeBeginsAgainWhenAPauseEnds() {
