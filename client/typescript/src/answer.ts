@@ -44,7 +44,12 @@ export class Answer {
     if (ok) {
       this.lines = decodeLines(concat(chunks));
     } else {
-      this.error = decodeError(parseProblem(status, concat(chunks)), status);
+      const problem = parseProblem(status, concat(chunks));
+
+      // A proxy can answer like this while its nodes are down. A browser gives a redirect the status 0.
+      const missedNodes = problem.code === "" && (status < 400 || status === 404);
+      if (missedNodes) throw new Error(problem.message);
+      this.error = decodeError(problem, status);
     }
   }
 

@@ -157,6 +157,17 @@ testBoth("a page of a proxy isn't taken for a stream", async (t, dial) => {
   await assert.rejects(subscribing, {name: "UnavailableError", message: /text\/html instead of/});
 });
 
+testBoth("a proxy's 404 or redirect is an outage, but fails fast if no node has ever answered", async (t, dial) => {
+  for (const status of [302, 404]) {
+    const proxy = (response) => response.writeHead(status, {Location: "/sorry"}).end("<html>");
+    const node = await startNode(t, send(opened(0, 1)), proxy, send(opened(0, 1), message(1), event("end", 1)), proxy);
+    assert.equal((await collect(dial(node.address).subscribe("t", {until: 1n}))).length, 1);
+
+    const wrong = dial(node.address, {connectTimeoutMs: 1}).get("t");
+    await assert.rejects(wrong, {name: "UnavailableError", message: /HTTP \d+.*check that each address/});
+  }
+});
+
 testBoth("a message outside of a batch isn't skipped", async (t, dial) => {
   const frames = [opened(0, 1), message(1), event("end", 1)].map(eventFrame);
   const node = await startNode(t, (response) => response.end(Buffer.concat(frames)));

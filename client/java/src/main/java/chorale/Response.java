@@ -133,7 +133,7 @@ final class Response implements AutoCloseable {
         return ByteBuffer.wrap(bytes, 0, length);
     }
 
-    private Json error(ByteBuffer bytes) {
+    private Json error(ByteBuffer bytes) throws IOException {
         try {
             Json error = Json.parse(bytes.array(), 0, bytes.limit());
             if (!error.text("code").isEmpty()) {
@@ -143,7 +143,11 @@ final class Response implements AutoCloseable {
             // It comes from a proxy, for example.
         }
         String text = new String(bytes.array(), 0, Math.min(bytes.limit(), 200), UTF_8).strip();
-        return new Json(Map.of("message", "HTTP " + status + " from " + node + ": " + text));
+        String message = "HTTP " + status + " from " + node + ": " + text;
+        if (status < 400 || status == 404) { // a proxy can answer like this while its nodes are down
+            throw new IOException(message);
+        }
+        return new Json(Map.of("message", message));
     }
 
     /** Reads into the target from the offset on. Returns the number of bytes, 0 at the deadline, or -1 at the end. */

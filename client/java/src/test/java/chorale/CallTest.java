@@ -197,6 +197,23 @@ class CallTest {
     }
 
     @Test
+    void aRedirectOrA404OfAProxyIsAnOutage() throws Exception {
+        try (Client client = Client.dial(node.options())) {
+            var call = Background.start(() -> client.get("t"));
+            node.take().reply(302, "<html>");
+            node.take().reply(404, "<html>");
+            node.take().reply(404, NO_MESSAGE);
+            assertEquals(Optional.empty(), call.get());
+        }
+
+        node.serve(request -> request.reply(404, "<html>"));
+        try (Client client = Client.dial(node.options().connectTimeout(Duration.ofMillis(1)))) {
+            var error = assertThrows(UnavailableException.class, () -> client.get("t"));
+            assertTrue(error.getMessage().contains("HTTP 404"), error.getMessage());
+        }
+    }
+
+    @Test
     void refusesUnsafeOptionsWithoutShowingSecrets() {
         for (DialOptions options : List.of(
                 new DialOptions(),
