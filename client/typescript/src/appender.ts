@@ -2,9 +2,10 @@ import {onAbort} from "./async.js";
 import type {Cluster} from "./cluster.js";
 import {encodeAtomic} from "./encode.js";
 import {UnavailableError, UncertainError} from "./errors.js";
-import type {Ack, Bytes, Message} from "./message.js";
+import type {Message} from "./message.js";
 import {Publisher} from "./publisher.js";
 import {CallTimedOut} from "./timeout.js";
+import type {Ack, Bytes} from "./values.js";
 
 const maxPublishers = 64; // each needs a connection, and a producer in the cluster
 

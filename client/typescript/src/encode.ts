@@ -2,7 +2,8 @@
 
 import {checkedInteger, checkFields} from "./check.js";
 import {InvalidError} from "./errors.js";
-import {type Bytes, type Data, isDelivery, type Message} from "./message.js";
+import {isDelivery, type Message} from "./message.js";
+import type {Bytes, Data} from "./values.js";
 import {concat} from "./wire.js";
 
 export const messagesType = "application/vnd.chorale.messages";

@@ -1,6 +1,6 @@
 // Each class spells out its name, because a minifier renames classes.
 
-import type {Ack, Gap} from "./message.js";
+import type {Ack, Gap} from "./values.js";
 
 /** The base of all errors of this package. A call that you abort rejects with the reason of its signal instead. */
 export class ChoraleError extends Error {

@@ -1,8 +1,9 @@
 // The types of consumer groups. member.ts and lease.ts do the work.
 
-import type {Deletion, Delivery, Gap, Message} from "./message.js";
+import type {Deletion, Delivery, Message} from "./message.js";
 import type {Pause} from "./pause.js";
 import type {Start} from "./reader.js";
+import type {Gap} from "./values.js";
 
 /** A message that a member of a group must handle. */
 export interface Input extends Delivery {

@@ -26,11 +26,12 @@ export type {ConsumeOptions, ConsumerStats, Failure, Handler, Input, Lag, Output
 export type {State} from "./health.js";
 export {keyLevel} from "./keys.js";
 export {Delivery} from "./message.js";
-export type {Ack, Bytes, Data, Deletion, DeliveryFields, Filters, Gap, Message} from "./message.js";
+export type {Deletion, DeliveryFields, Filters, Message} from "./message.js";
 export type {Options, Wait} from "./options.js";
 export type {Publisher, PublisherOptions} from "./publisher.js";
 export type {Start} from "./reader.js";
 export type {SubscribeOptions, Subscription} from "./subscription.js";
+export type {Ack, Bytes, Data, Gap} from "./values.js";
 
 /**
  * Returns a client that fails over between these HTTP addresses, and uses no others. It connects at its first call.

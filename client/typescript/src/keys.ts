@@ -1,5 +1,5 @@
 import {InvalidError} from "./errors.js";
-import type {Data} from "./message.js";
+import type {Data} from "./values.js";
 
 const encoder = new TextEncoder();
 const decoder = new TextDecoder("utf-8", {ignoreBOM: true}); // ignoreBOM keeps a byte order mark

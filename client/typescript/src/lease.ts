@@ -6,9 +6,10 @@ import type {Cluster} from "./cluster.js";
 import {encodeBody, encodeMessage} from "./encode.js";
 import {ChoraleError, DeniedError, ExpiredError, InvalidError, RefusedError} from "./errors.js";
 import type {Failure, Group, Outputs} from "./group.js";
-import {type Bytes, copyMessage, type Delivery} from "./message.js";
+import {copyMessage, type Delivery} from "./message.js";
 import {Reader, type Step} from "./reader.js";
 import {defaultAttempts, Streak} from "./streak.js";
+import type {Bytes} from "./values.js";
 import {concat, describe, type Json, type Query} from "./wire.js";
 
 /** Something to handle and commit: a step of the slot, which has a position, or a dead letter. */

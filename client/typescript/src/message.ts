@@ -1,13 +1,5 @@
+import type {Bytes, Data} from "./values.js";
 import {decodeBytes, decodeText, type Json} from "./wire.js";
-
-/** Bytes, or text that is stored as UTF-8. Text with a lone surrogate is refused. */
-export type Data = string | Uint8Array;
-
-/**
- * A Uint8Array whose buffer isn't shared between threads, as Blob and Web Crypto require. It means
- * Uint8Array<ArrayBuffer>, which compilers before TypeScript 5.7 can't read.
- */
-export type Bytes = ReturnType<Uint8Array["slice"]>;
 
 /** One filter or several, such as "a/b" or "a/**". */
 export type Filters = string | readonly string[];
@@ -22,24 +14,6 @@ export interface Message {
   expectedLastSeq?: bigint | undefined;
   /** Stores the message only if no message after the seq `since` matches the filters. */
   unchanged?: {filters: Filters; since: bigint} | undefined;
-}
-
-/** Says that a message is stored. */
-export interface Ack {
-  seq: bigint;
-  /** An earlier attempt had already stored the message. */
-  duplicate: boolean;
-}
-
-/** Messages with after < seq ≤ last that were removed before they could be delivered. */
-export interface Gap {
-  /** The topic, if the gap is certain. */
-  filter: string;
-  after: bigint;
-  last: bigint;
-  /** If false, the cluster has forgotten the topics, and you may have missed nothing. */
-  certain: boolean;
-  cause: "expired" | "replaced" | "deleted";
 }
 
 /** Says that topics were deleted, with all their messages before `seq`. */

@@ -3,7 +3,7 @@
 import type {Signals} from "./async.js";
 import type {Cluster, Request} from "./cluster.js";
 import {ClosedError, InvalidError, ProducerError, UncertainError} from "./errors.js";
-import type {Ack, Bytes} from "./message.js";
+import type {Ack, Bytes} from "./values.js";
 import {decodeError, describe, type Json, randomId} from "./wire.js";
 
 export type Outcome = Ack | Error;

@@ -4,9 +4,10 @@ import type {Cluster} from "./cluster.js";
 import {encodeAtomic, encodeBody, encodeMessage, TextError} from "./encode.js";
 import {BatchError, BufferFullError, InvalidError, QuotaError, UnavailableError, UncertainError} from "./errors.js";
 import {type ChoraleError, ClosedError, ConditionError} from "./errors.js";
-import type {Ack, Bytes, Message} from "./message.js";
+import type {Message} from "./message.js";
 import {endedAt, type Load, type Outcome, Producer} from "./producer.js";
 import {CallTimedOut, checkedCallOptions, withTimeout} from "./timeout.js";
+import type {Ack, Bytes} from "./values.js";
 
 export interface PublisherOptions {
   /** Takes over the producer with this name. Its earlier publishers get FencedError. The default is a random name. */

@@ -5,8 +5,9 @@ import type {Batch} from "./batch.js";
 import {checkFields} from "./check.js";
 import type {Cluster, Request} from "./cluster.js";
 import {InvalidError, ViolationError} from "./errors.js";
-import type {Deletion, Gap} from "./message.js";
+import type {Deletion} from "./message.js";
 import {shorten} from "./position.js";
+import type {Gap} from "./values.js";
 import {decodeGap, type Json, type Query} from "./wire.js";
 
 /** Where a subscription or a new group starts. */

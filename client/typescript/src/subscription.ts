@@ -3,10 +3,11 @@ import type {Batch} from "./batch.js";
 import {checkFields, checkFiltersSize} from "./check.js";
 import type {Cluster} from "./cluster.js";
 import {ClosedError} from "./errors.js";
-import type {Deletion, Delivery, Filters, Gap} from "./message.js";
+import type {Deletion, Delivery, Filters} from "./message.js";
 import {Reader, type Start, type Step} from "./reader.js";
 import {Reporter} from "./reporter.js";
 import {callOptionNames} from "./timeout.js";
+import type {Gap} from "./values.js";
 import type {Json} from "./wire.js";
 
 /** The iteration calls the callbacks in order with the messages, and awaits them. If one throws, so does the loop. */

@@ -1,6 +1,6 @@
 // The little that the client needs from HTTP, and its implementation with fetch. node-transport.ts has the other one.
 
-import type {Bytes} from "./message.js";
+import type {Bytes} from "./values.js";
 
 export type Body = string | Bytes;
 
