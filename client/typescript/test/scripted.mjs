@@ -754,7 +754,7 @@ testBoth("a subscription continues with a new token, until it lacks the right", 
   assert.deepEqual(header(node, "authorization"), ["Bearer t1", "Bearer t2", "Bearer t3"]);
 });
 
-testBoth("calls, publishers, subscriptions and members wait until their function has a valid token", async (t, dial) => {
+testBoth("calls, publishers, subscriptions and members wait for a valid token", async (t, dial) => {
   const [valid, streams, refused] = [{token: "old"}, [], new Set()];
   const node = await startNode(t, (response, request) => {
     const {path, headers, query} = request;
