@@ -175,8 +175,38 @@ func TestPublishRate(t *testing.T) {
 		{runs: 100, segments: 8, want: Pressure{Segments: 8, Urgent: true}},
 	} {
 		ranges := parseRanges(t, strings.Repeat("1 ", c.runs)+strings.Repeat("0 ", c.segments))
-		if got := Plan(stateOf(ranges, DefaultSettings())).Pressure; got != c.want {
+		got := Plan(stateOf(ranges, DefaultSettings())).Pressure
+		got.Busy, got.Ranges, got.ExtraRanges = false, 0, 0
+		if got != c.want {
 			t.Errorf("%d runs and %d segments: got %+v, want %+v", c.runs, c.segments, got, c.want)
+		}
+	}
+}
+
+func TestBusyAndExtraRanges(t *testing.T) {
+	const eight, plenty = "0 0 0 0 0 0 0 0", 1 << 40
+	for _, c := range []struct {
+		name, ranges string
+		freeBytes    int64
+		busy         bool
+		extra        int
+	}{
+		{"nothing to do", "2:1000 1 1 0 0", plenty, false, 0},
+		{"one merge", "2:1000 " + eight, plenty, false, 7},
+		{"two merges", eight + " " + eight, plenty, true, 14},
+		{"only the active job", "2:1000 *1 *1 *1 0", plenty, false, 2},
+		{"it has taken the free space", "2:1000 *1 *1 *1 0", 0, false, 2},
+		{"an optional merge waits for it", "*2:900 *2:900 *2:900 ^2:900 1 1 1", plenty, true, 4},
+		{"a blocked merge doesn't count", "*2:900 *2:900 *2:900 ^2:900 1 ?1 1", plenty, false, 2},
+		{"nor does one without space", eight + " " + eight, 10, false, 0},
+	} {
+		s := stateOf(parseRanges(t, c.ranges), DefaultSettings())
+		s.FreeBytes = c.freeBytes
+		if strings.Contains(c.ranges, "*") {
+			s.ActiveJobs = 1
+		}
+		if got := Plan(s).Pressure; got.Busy != c.busy || got.ExtraRanges != c.extra || got.Ranges != len(s.Ranges) {
+			t.Errorf("%s: got %+v", c.name, got)
 		}
 	}
 }

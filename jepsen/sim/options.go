@@ -131,7 +131,7 @@ func newPlan(rng *rand.Rand) plan {
 			RangeBytes: pick(rng, int64(8<<10), 16<<10, 64<<10, 1<<30), MaxBacklog: 100,
 			GatherBytes: 8 << 10, // so that even these small runs have a projection
 		},
-		compactRate:  pick(rng, int64(64<<10), 512<<10, 64<<20),
+		compactRate:  pick(rng, int64(64<<10), 512<<10, 0),
 		replaced:     replaced,
 		leaderLeaves: replaced && rng.IntN(2) == 0,
 		copied:       rng.IntN(4) == 0,

@@ -400,6 +400,22 @@ func TestIdleClusterMergesFurther(t *testing.T) {
 	})
 }
 
+// TestMergesFallBehind gives merges far too low a rate. Every node must say what that costs.
+func TestMergesFallBehind(t *testing.T) {
+	tooSlow := func(s *Settings) {
+		compacting(s)
+		s.CompactRate, s.Compaction.FanOut = 10, 8
+		s.Compaction.RangeBytes = 1 << 30
+	}
+	inBubble(t, 3, tooSlow, func(c *cluster) {
+		c.traffic(c.leader(), 15)
+		pass(time.Minute)
+		for _, n := range c.nodes {
+			n.reports(status.KindMergesWait, `merges haven't kept up for .* times the disk reads`)
+		}
+	})
+}
+
 // TestMergeWaitsForSpace leaves too little space above the reserve on a majority. Publishing must go on, and every node
 // must say why the merges don't.
 func TestMergeWaitsForSpace(t *testing.T) {

@@ -2,6 +2,7 @@ package compaction
 
 import (
 	"context"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -9,6 +10,7 @@ import (
 	"time"
 
 	"chorale/compactor"
+	"chorale/internal/must"
 )
 
 // TestPressure lets bulk publishers send batches of 1 MiB for a minute of virtual time. Together they must get the rate
@@ -68,5 +70,29 @@ func TestSmallBatchesHaveTheSameLimit(t *testing.T) {
 		if took := time.Since(began).Round(10 * time.Millisecond); took != time.Second {
 			t.Errorf("4 MiB took %v", took)
 		}
+	})
+}
+
+func TestCostOfBacklog(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var p Pressure
+		after := func(d time.Duration, ranges, extra int) string {
+			p.Set(compactor.Pressure{Ranges: ranges, ExtraRanges: extra})
+			time.Sleep(d)
+			return p.CostOfBacklog()
+		}
+
+		must.Equal(t, after(time.Hour, 19, 11), "")
+		must.Equal(t, after(59*time.Second, 20, 12), "")
+		must.Equal(t, after(time.Second, 19, 11), "") // the minute begins again
+		must.Equal(t, after(59*time.Second, 20, 12), "")
+
+		got := after(time.Second, 28, 20)
+		for _, want := range []string{"for 1m0s", "has 28 segments and runs", "instead of 8", "3.5 times the disk reads"} {
+			if !strings.Contains(got, want) {
+				t.Errorf("got %q, want it to say %q", got, want)
+			}
+		}
+		must.Equal(t, after(0, 8, 0), "")
 	})
 }
