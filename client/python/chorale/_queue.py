@@ -130,8 +130,8 @@ class Queue:
         self._cluster.publishing.add(call)
         self._calls[call] = None
         if self._keeps:
-            call.is_kept = call.messages > 0
             self._due[call] = None
+            call.is_kept = call.messages > 0  # last, because it tells the caller that the messages have their place
 
     def leave(self, call: Call) -> None:
         """Remove a call. If nobody leads, wake the newest call, which is the least likely to run out of time."""

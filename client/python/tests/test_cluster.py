@@ -216,7 +216,10 @@ class ClusterTest(unittest.TestCase):
                     publish()
                 if not interruption.happened:
                     break
-                if point % 2:
+                if p._core._stopped_by:  # the message wasn't accepted yet
+                    p = self.client.publisher(producer="signals")
+                    p.open()
+                elif point % 2:
                     p.open()  # sends the kept messages, or else each publish would have more points than the last
         stored = self.stored("signals")
         self.assertEqual(len(stored), len(set(stored)))
