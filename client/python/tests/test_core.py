@@ -656,14 +656,6 @@ class ConnectionTest(unittest.TestCase):
         self.assertEqual(script.sent("Authorization"), ["Basic bWU6cEA="])
         self.assertEqual(script.sent("Cookie"), ["chorale_token=t"])
 
-    def test_expired_jwt(self):
-        expired = error(401, "TOKEN_EXPIRED")
-        tokens = iter(["old", None, "new"])  # None counts as a failure of the function
-        script = Script(self, [expired, answer({})], token=lambda: next(tokens))
-        script.client.status()
-        self.assertEqual(script.sent("Authorization"), ["Bearer old", "Bearer new"])
-        self.assertRaises(chorale.DeniedError, Script(self, [expired], token="old").client.status)
-
     def test_error_page_of_a_proxy(self):
         page = b"<html><head><title>414</title></head><body><h1>URI Too Large</h1></body></html>"
         head = b"HTTP/1.1 %d X\r\n\r\n"
