@@ -140,10 +140,7 @@ _BY_STATUS: dict[int, type[Error]] = {
 def from_json(status: int, body: dict[str, Any]) -> Error:
     """Return the exception for an error of the HTTP API."""
     other = UnavailableError if status >= 500 else RefusedError
-    text = body["message"]
-    if text.startswith("the body isn't UTF-8"):  # it has taken binary messages for JSON
-        text = "the node is too old for this client library, and has stored nothing: upgrade all nodes first"
-    error = _BY_CODE.get(body["code"], _BY_STATUS.get(status, other))(text)
+    error = _BY_CODE.get(body["code"], _BY_STATUS.get(status, other))(body["message"])
     error.code = body["code"]
     if isinstance(error, ConditionError):
         error.index, error.last_seq = body["index"], body.get("last_seq", 0)

@@ -66,11 +66,6 @@ class ColumnsTest(Reading):
         for m in decode(swapped).messages():
             self.assertRaises(chorale.ViolationError, getattr, m, "headers")
 
-    def test_an_old_node_is_named(self):
-        data = frame(2, b"records")
-        client = Script(self, [stream() + b"%x\r\n%s\r\n" % (len(data), data)]).client
-        self.assertRaisesRegex(chorale.RefusedError, "upgrade all nodes", next, client.subscribe("**"))
-
     def test_a_message_has_only_public_fields_and_copies_keep_its_position(self):
         m = list(self.read(*MIXED))[2]
         names = ["seq", "prev", "time", "topic", "headers", "payload", "appeared"]

@@ -100,10 +100,6 @@ class PublisherTest(unittest.TestCase):
             self.assertEqual(publisher.publish(Message("t/a")).seq, 1)
         self.assertEqual(all_topics(script), [["a"], ["a"], ["handler"]])
 
-    def test_old_node(self):
-        old = answer(dict(code="INVALID", message="the body isn't UTF-8: use payload_base64"), status=400)
-        self.assertRaisesRegex(chorale.InvalidError, "upgrade all nodes", Script(self, [old]).client.publish, "a", "")
-
     def test_retry_keeps_the_number(self):
         responses = b"", error(504, "X"), self.THROTTLED, self.ACK, error(403, "X"), self.ACK
         script = Script(self, responses)
