@@ -26,6 +26,7 @@ class ConsumerOptions(TypedDict, total=False):
         `dead_letter_after` seconds. The message is copied to dead_letter/_dead/TOPIC; see
         `Client.retry_dead_letters`. Without it, the message holds up its slot until it succeeds, or an
         operator skips it. A handler can decide by itself, with PermanentError and TemporaryError.
+        The client's own UnavailableError and UncertainError count as temporary.
     attempts: the default is 3, and None means no limit. The pause after a failure begins with
         0.1 s, and doubles up to 10 s.
     dead_letter_after: the default is 300, so that an outage of a database makes no dead letters. It

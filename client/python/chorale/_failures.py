@@ -7,7 +7,7 @@ says which it is, or time does.
 import time
 from dataclasses import dataclass
 
-from ._errors import Error
+from ._errors import Error, ForgottenError, UnavailableError, UncertainError
 from ._groups import Input
 
 DEFAULT_ATTEMPTS = 3
@@ -28,16 +28,23 @@ class TemporaryError(Error):
     """
 
 
+def _is_outage(error: BaseException | None) -> bool:
+    return isinstance(error, UnavailableError | UncertainError) and not isinstance(error, ForgottenError)
+
+
 def is_permanent(error: BaseException | None) -> bool | None:
     """Return what the outermost mark of an error says, or None if it has none.
 
-    A group of exceptions is temporary if one of them is, and permanent if all are.
+    The client's own errors of an outage count as temporary, also if the handler raises another one in its `except`
+    block. A group of exceptions is temporary if one of them is, and permanent if all are.
     """
     seen = set()  # causes can form a cycle
     while error is not None and id(error) not in seen:
         seen.add(id(error))
         if isinstance(error, PermanentError | TemporaryError):
             return isinstance(error, PermanentError)
+        if _is_outage(error) or _is_outage(error.__context__):
+            return False
         if isinstance(error, BaseExceptionGroup):
             marks = [is_permanent(e) for e in error.exceptions if e.__cause__ is not error]
             if False in marks or (marks and all(marks)):

@@ -38,6 +38,16 @@ class RulesTest(unittest.TestCase):
         ):
             self.assertIs(is_permanent(error), want, repr(error))
 
+    def test_an_outage_of_the_cluster_is_temporary(self):
+        for outage in chorale.UnavailableError(), chorale.TLSError(), chorale.UncertainError():
+            while_handling = KeyError()
+            while_handling.__context__ = outage
+            for error in outage, caused(KeyError(), OSError(), outage), while_handling, ExceptionGroup("", [outage]):
+                self.assertIs(is_permanent(error), False, repr(error))
+            self.assertIs(is_permanent(caused(PermanentError(), outage)), True)
+        for other in chorale.ForgottenError(), chorale.DeniedError(), chorale.InvalidError():
+            self.assertIsNone(is_permanent(other))
+
     def test_when_to_give_up(self):
         default, plain = Patience("dead", 3, None), OSError()
         for want, patience, m, error, seconds in (
