@@ -64,6 +64,7 @@ class _Background(threading.Thread):
         self.turns: queue.SimpleQueue[_Turn | None] = queue.SimpleQueue()  # None comes last
         self.error: BaseException | None = None
         self._caller: int | None = None  # the handler's thread, if a signal can interrupt it
+        self.current: _Turn | None = None  # the last one that the handler's thread has begun
         self._abandoned: _Turn | None = None
 
     def run(self) -> None:
@@ -72,6 +73,8 @@ class _Background(threading.Thread):
         except BaseException as e:
             self.error = e
         self.turns.put(None)
+        if self.current:  # the member has left, so `run` must not wait for a handler that hangs
+            self._abandon(self.current)
 
     async def _request(self, lease: Lease) -> None:
         self.turns.put(turn := _Turn(lease))
@@ -121,7 +124,8 @@ class Consumer(_member.Consumer):
 
         The handler runs in the caller's thread, so it gets one message at a time. It may take as
         long as it needs. Several threads can call `run`, and each is a member of its own. In the
-        main thread, a handler is interrupted if its message is skipped or its slot is lost.
+        main thread, a handler is interrupted if its message is skipped, its slot is lost, or it holds
+        up `stop`. In another thread, the member leaves all the same, but the call waits for the handler.
 
         Only KeyboardInterrupt and SystemExit end the call, and the handled messages are committed
         first. The call raises NoGroupError if the group is deleted, and ClosedError if the client
@@ -139,9 +143,9 @@ class Consumer(_member.Consumer):
         """
         self._run(Handler(handler, max_batch or 0))
 
-    def lag(self) -> Lag:
+    def lag(self, *, timeout: float | None = _member.LAG_SECONDS) -> Lag:
         """Ask the cluster for the lag of the whole group. Raise RefusedError if the node can't measure it."""
-        return _member.lag_of(self._describe(self._settings.group, lag=True))
+        return _member.lag_of(self._describe(self._settings.group, lag=True, timeout=timeout))
 
     def _run(self, handler: Handler) -> None:
         for f in handler.function, self._settings.on_deleted:
@@ -170,5 +174,6 @@ def _take_turns(background: _Background, handler: Handler) -> None:
             continue
         if turn is None:
             return
+        background.current = turn
         turn.run(handler)
     raise errors.ClosedError("run belongs to the process that has forked this one")

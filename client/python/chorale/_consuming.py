@@ -21,7 +21,7 @@ class ConsumerOptions(TypedDict, total=False):
         also begin at `start`.
     member: a name for people. The default is host:pid.
     timeout: after how many seconds a paused member loses its slots, 1 to 600. It is also the time
-        to finish a message when another member needs the slot. The default is 10.
+        to finish a message when another member needs the slot, and after `stop`. The default is 10.
     dead_letter: lets a slot continue after a message has failed `attempts` times, and for
         `dead_letter_after` seconds. The message is copied to dead_letter/_dead/TOPIC; see
         `Client.retry_dead_letters`. Without it, the message holds up its slot until it succeeds, or an

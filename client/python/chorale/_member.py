@@ -20,6 +20,8 @@ from ._lease import Lease, Settings, TakeTurn
 from ._nodes import chance
 from ._settings import Node
 
+LAG_SECONDS = 10  # the default timeout of `lag`, whose callers are health checks and metrics
+_DEFAULT_TIMEOUT = 10  # as in the node
 _CLEANUP_SECONDS = 1  # how long `run` waits at its very end for a handler that ignores its cancellation
 
 
@@ -51,6 +53,8 @@ class Consumer:
 
     def stop(self) -> None:
         """Make `run` return, now and in the future. It first finishes its messages, and commits.
+
+        A handler that is still running after the consumer's `timeout` is interrupted, and `run` raises UncertainError.
 
         This doesn't wait. You can call it from the handler, a signal handler or another thread.
         """
@@ -100,7 +104,7 @@ class Consumer:
         query["deletions"] = "true" if self._settings.on_deleted else None
         if (timeout := self._options.get("timeout")) is not None:
             query["timeout"] = f"{timeout:f}s"
-        return Member(self._settings, self._config, query, self._members)
+        return Member(self._settings, self._config, query, self._members, timeout or _DEFAULT_TIMEOUT)
 
 
 def lag_of(group: Group) -> Lag:
@@ -131,8 +135,9 @@ class Member:
     release a slot would wait behind the backlog.
     """
 
-    def __init__(self, settings: Settings, config: Query, query: Query, running: "set[Member]") -> None:
+    def __init__(self, settings: Settings, config: Query, query: Query, running: "set[Member]", timeout: float) -> None:
         self._settings, self._config, self._query, self._running = settings, config, query, running
+        self._timeout = timeout
         self._cluster_id, self._scope = "", Scope()
         self._leases: dict[int, Lease] = {}  # the newest of each slot
         self._tasks: set[asyncio.Task[None]] = set()  # of all leases
@@ -184,7 +189,12 @@ class Member:
             for lease in self._leases.values():
                 lease.end()
             if workers := [lease.worker for lease in self._leases.values()]:
-                await asyncio.wait(workers)
+                _, hanging = await asyncio.wait(workers, timeout=self._timeout)
+                if hanging:
+                    self._error = self._error or errors.UncertainError(
+                        f"a handler hasn't returned within the consumer's timeout of {self._timeout} s, so the next "
+                        "owner handles its message again: limit the time of the handler's calls, or raise timeout"
+                    )
         finally:
             await self._leave(staying)
         if self._error:

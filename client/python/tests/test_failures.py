@@ -2,7 +2,10 @@
 
 import asyncio
 import itertools
+import math
 import re
+import threading
+import time
 import unittest
 from unittest import mock
 
@@ -163,6 +166,30 @@ class ConsumerTest(unittest.TestCase):
         hangs = asyncio.Event()
         asyncio.run(main())
         self.assertEqual(self.committed()[-1:], [3])
+
+    def test_stop_interrupts_a_handler_that_hangs(self):
+        def hangs(m):
+            if m.seq == 3:
+                consumer.stop()
+            return m.seq == 3
+
+        async def handle_async(m):
+            await (asyncio.Event().wait() if hangs(m) else asyncio.sleep(0))
+
+        for use_asyncio, run in (
+            (False, lambda: consumer.run(lambda m: threading.Event().wait() if hangs(m) else None)),
+            (True, lambda: asyncio.run(consumer.run(handle_async))),
+        ):
+            consumer = self.start(use_asyncio, 4, timeout=0.01)
+            self.assertRaisesRegex(chorale.UncertainError, "hasn't returned", run)
+            self.assertEqual((self.committed()[-1], consumer.stats.failures), (2, 0))
+
+    def test_lag_has_a_limit(self):
+        script, now = Script(self, itertools.repeat(b""), give_up_after=math.inf, connect_timeout=math.inf), time.monotonic
+        self.enterContext(mock.patch("time.monotonic", lambda: now() + 3600 * len(script.requests)))
+        self.assertRaisesRegex(chorale.UnavailableError, "timeout of 10 s", script.client.consumer("g").lag)
+        lag = script.aio.consumer("g").lag(timeout=600)
+        self.assertRaisesRegex(chorale.UnavailableError, "timeout of 600 s", asyncio.run, lag)
 
     def test_stop_ends_without_an_answer(self):
         for use_asyncio in False, True:
