@@ -3,6 +3,7 @@
 import asyncio
 import os
 import socket
+import sys
 import time
 import uuid
 from collections.abc import Callable
@@ -98,6 +99,11 @@ class Consumer:
             member.wake()
 
     def _member(self) -> "Member":
+        if (monkey := sys.modules.get("gevent.monkey")) and monkey.is_module_patched("threading"):
+            raise errors.InvalidError(
+                "a consumer can't run under gevent, because its event loop needs a real thread: "
+                "run it in a process that doesn't call gevent.monkey.patch_all"
+            )
         name = self._options.get("member") or f"{socket.gethostname():.64}:{os.getpid()}"
         query: Query = {"member": name, "member_id": uuid.uuid4().hex[:16], "deliver": "false"}
         query["dead_letter"] = self._settings.patience.dead_letter

@@ -1,6 +1,7 @@
 """The state of a client's connection, and its counters."""
 
 import logging
+import queue
 import threading
 import time
 import weakref
@@ -8,7 +9,6 @@ from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
-from queue import Empty, SimpleQueue
 
 from ._cluster import Cluster
 from ._io import PerProcess, Steps, sleep, wait
@@ -78,7 +78,8 @@ class _Watch:
         self.thread: threading.Thread | None = None
         self._cluster, self._on_state = cluster, on_state
         self._begun = threading.Lock()
-        self._alarms: SimpleQueue[None] = SimpleQueue()  # unlike an Event, a signal handler can use it
+        # Unlike an Event, a signal handler can use it. The class is looked up late, because gevent replaces it.
+        self._alarms: queue.SimpleQueue[None] = queue.SimpleQueue()
         self._good: Node | None = None
 
     def begin(self) -> None:
@@ -94,7 +95,7 @@ class _Watch:
             self._change(state)
             if state == "closed":
                 return
-            with suppress(Empty):
+            with suppress(queue.Empty):
                 self._alarms.get(timeout=_PAUSE_SECONDS)
 
     def _check(self) -> State | None:
