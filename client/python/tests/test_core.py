@@ -427,6 +427,17 @@ class SubscriptionTest(unittest.TestCase):
         revoked = dict(event="error", code="X", message="revoked")
         self.assertRaises(chorale.DeniedError, next, self.read(stream(revoked), error(401, "X")))
 
+    def test_lost_file(self):
+        s = self.read(stream(message(1), dict(event="error", code="FILE_LOST", message="restore a backup")))
+        self.assertEqual(next(s).seq, 1)
+        self.assertRaisesRegex(chorale.RefusedError, "restore a backup", next, s)
+
+    def test_proxy_without_nodes(self):
+        pages = [b"HTTP/1.1 %d X\r\n\r\nno backend" % status for status in (404, 302, 307)]
+        s = self.read(stream(message(1)), *pages, stream(message(2), after=1), error(404, "NOT_FOUND"))
+        self.assertEqual([next(s).seq, next(s).seq], [1, 2])
+        self.assertRaises(chorale.RefusedError, next, s)
+
     def test_gap_is_reported_once(self):
         gaps = []
         s = self.read(stream(GAP), stream(GAP, message(9)), on_expired=gaps.append)
