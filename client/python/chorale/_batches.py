@@ -1,5 +1,6 @@
 """Messages that have arrived together. "Columns" in docs/reference/http.md describes their bytes."""
 
+import sys
 from collections.abc import Iterator, Sequence
 from functools import cached_property
 from io import BytesIO
@@ -70,13 +71,17 @@ class Columns:
             for m in messages:
                 m.headers = NO_HEADERS
 
-        after = self.after
+        after, has_gil = self.after, sys._is_gil_enabled()
         for m, m.seq, m.prev, m.time, m.topic, m.payload in zip(
             messages, seqs, prevs, times, self.topics[part], self.payloads(part), strict=True
         ):
             m.appeared = False
             m._after = after
-            m.__class__ = Delivery
+            if has_gil:
+                m.__class__ = Delivery
+        if not has_gil:
+            m = None
+            messages = _finish_unshared(messages)
 
         for m, appeared in zip(messages, self.appeared[part], strict=False):  # only a diff has them
             object.__setattr__(m, "appeared", bool(appeared))
@@ -87,6 +92,20 @@ class Columns:
         reader = BytesIO(self.body)  # it shares the bytes, and reading is faster than slicing
         reader.seek(column.start + sum(sizes[: part.start]))
         return map(reader.read, sizes[part])
+
+
+def _finish_unshared(drafts: list[Any]) -> list[Delivery]:
+    """Turn drafts into messages, each while only one variable refers to it.
+
+    Without the GIL, Python stops all threads to change the class of an object that has further references.
+    """
+    messages = []
+    while drafts:
+        m = drafts.pop()
+        m.__class__ = Delivery
+        messages.append(m)
+    messages.reverse()
+    return messages
 
 
 class Batch:
