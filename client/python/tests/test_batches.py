@@ -18,7 +18,7 @@ from chorale import _frames
 from chorale._io import Broken
 
 from .interrupt import Alarm, Interruption
-from .test_core import GAP, SILENCE, Script, answer, batch, encode, frame, frames, record, rest, stream
+from .test_core import GAP, SILENCE, Script, answer, batch, encode, frames, record, rest, stream
 
 END = {"event": "end", "seq": 9, "position": "p9"}
 HEADERS = (b"k", b"1"), (b"\xff", b""), (b"k", bytes(300))

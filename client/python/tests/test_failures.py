@@ -176,16 +176,21 @@ class ConsumerTest(unittest.TestCase):
         async def handle_async(m):
             await (asyncio.Event().wait() if hangs(m) else asyncio.sleep(0))
 
-        for use_asyncio, run in (
-            (False, lambda: consumer.run(lambda m: threading.Event().wait() if hangs(m) else None)),
-            (True, lambda: asyncio.run(consumer.run(handle_async))),
-        ):
+        def handle(m):
+            if hangs(m):
+                threading.Event().wait()
+
+        for use_asyncio in False, True:
             consumer = self.start(use_asyncio, 4, timeout=0.01)
-            self.assertRaisesRegex(chorale.UncertainError, "hasn't returned", run)
+            with self.assertRaisesRegex(chorale.UncertainError, "hasn't returned"):
+                asyncio.run(consumer.run(handle_async)) if use_asyncio else consumer.run(handle)
             self.assertEqual((self.committed()[-1], consumer.stats.failures), (2, 0))
 
     def test_lag_has_a_limit(self):
-        script, now = Script(self, itertools.repeat(b""), give_up_after=math.inf, connect_timeout=math.inf), time.monotonic
+        script, now = (
+            Script(self, itertools.repeat(b""), give_up_after=math.inf, connect_timeout=math.inf),
+            time.monotonic,
+        )
         self.enterContext(mock.patch("time.monotonic", lambda: now() + 3600 * len(script.requests)))
         self.assertRaisesRegex(chorale.UnavailableError, "timeout of 10 s", script.client.consumer("g").lag)
         lag = script.aio.consumer("g").lag(timeout=600)
