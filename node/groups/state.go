@@ -185,7 +185,7 @@ const omitted = "-"
 
 // write returns the write that stores s, unless the slot has changed since it was read.
 func (s Slot) write(group string) message.Write {
-	p := s.Position
+	p := s.Position.Short()
 	p.Cluster = omitted
 	p.FiltersSum = omitted
 

@@ -368,7 +368,7 @@ func (w *eventWriter) addDelivered(c ofLease, r *api.ReadResponse) {
 		w.add("message", struct {
 			messageEvent
 			ofLease
-		}{messageEvent{"message", w.messageJSON(m)}, c})
+		}{messageEvent{"message", m.JSON()}, c})
 	}
 	addEvents(math.MaxUint64)
 
