@@ -12,9 +12,7 @@ import (
 )
 
 const (
-	// Requests wait for a refresh. While the old keys are valid, it must end before a read is overdue, which takes 2 s.
-	earlyRefreshTimeout = time.Second
-	refreshTimeout      = 30 * time.Second
+	refreshTimeout = 30 * time.Second
 	// refreshPause is the time between two attempts to replace keys that are still valid.
 	refreshPause = 15 * time.Second
 )
@@ -22,16 +20,19 @@ const (
 // keySource finds the credentials of requests. It replaces the library's credentials.Chain, which drops all errors and
 // then sends requests unsigned. S3 denies those, so one failed refresh of a role's keys would look like a permanent
 // refusal, although the old keys have a fifth of their life left.
+//
+// While the old keys are valid, no request waits for the refresh, which can take seconds.
 type keySource struct {
 	providers []credentials.Provider // in order of precedence; the last is the machine's role
 	now       func() time.Time
 
-	// The library serializes its calls, which use these fields.
-	current   credentials.Provider // nil until one has given keys
-	nextTryAt time.Time
-
-	mu   sync.Mutex
-	held []credentials.Value // the newest first; requests may still be under way with the second
+	// mu guards the fields below. While a refresh runs, only it may use the providers.
+	mu         sync.Mutex
+	refreshing chan struct{}        // nil unless a refresh runs, which closes it
+	current    credentials.Provider // nil until one has given keys
+	held       []credentials.Value  // the newest first; requests may still be under way with the second
+	nextTryAt  time.Time
+	failure    error // of the last refresh
 }
 
 func newKeySource() *keySource {
@@ -41,10 +42,9 @@ func newKeySource() *keySource {
 	}
 }
 
-// IsExpired implements credentials.Provider.
-func (s *keySource) IsExpired() bool {
-	return s.current == nil || (s.current.IsExpired() && !s.now().Before(s.nextTryAt))
-}
+// IsExpired implements credentials.Provider. It makes the library ask for the keys of each request, so that the library
+// learns of a refresh in the background.
+func (s *keySource) IsExpired() bool { return true }
 
 // Retrieve implements credentials.Provider.
 func (s *keySource) Retrieve() (credentials.Value, error) {
@@ -53,48 +53,70 @@ func (s *keySource) Retrieve() (credentials.Value, error) {
 
 // RetrieveWithCredContext implements credentials.Provider. Its error is never a refusal, so a job waits for the role.
 func (s *keySource) RetrieveWithCredContext(request *credentials.CredContext) (credentials.Value, error) {
-	old := s.newest()
-	timeout := refreshTimeout
-	if old.Expiration.Sub(s.now()) > refreshPause {
-		timeout = earlyRefreshTimeout
-	}
-	ctx, cancel := context.WithTimeout(context.Background(), timeout)
-	defer cancel()
-	limited := *request
-	limited.Context = ctx
+	s.mu.Lock()
+	defer s.mu.Unlock()
 
-	var err error
+	isValid := s.now().Before(s.newest().Expiration)
+	switch {
+	case s.refreshing != nil:
+	case s.current != nil && !s.current.IsExpired():
+		return s.newest(), nil
+	case !isValid || !s.now().Before(s.nextTryAt):
+		s.refreshing = make(chan struct{})
+		go s.refresh(*request)
+	}
+	if isValid {
+		return s.newest(), nil
+	}
+
+	done := s.refreshing
+	s.mu.Unlock()
+	<-done
+	s.mu.Lock()
+	if s.failure != nil {
+		return credentials.Value{}, s.failure
+	}
+	return s.newest(), nil
+}
+
+// refresh replaces the keys if a provider has some, and then closes s.refreshing.
+func (s *keySource) refresh(request credentials.CredContext) {
+	provider, keys, err := s.find(request)
+
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if err == nil {
+		s.current = provider
+		s.held = []credentials.Value{keys, s.newest()}
+	}
+	s.failure = err
+	s.nextTryAt = s.now().Add(refreshPause)
+	close(s.refreshing)
+	s.refreshing = nil
+}
+
+// find returns the first provider that has keys.
+func (s *keySource) find(request credentials.CredContext) (_ credentials.Provider, keys credentials.Value, err error) {
+	ctx, cancel := context.WithTimeout(context.Background(), refreshTimeout)
+	defer cancel()
+	request.Context = ctx
+
 	for _, provider := range s.providers {
-		var keys credentials.Value
-		if keys, err = provider.RetrieveWithCredContext(&limited); keys.AccessKeyID != "" {
-			s.current = provider
-			s.hold(keys, old)
-			return keys, nil
+		if keys, err = provider.RetrieveWithCredContext(&request); keys.AccessKeyID != "" {
+			return provider, keys, nil
 		}
 	}
-
-	if left := old.Expiration.Sub(s.now()); left > 0 {
-		s.nextTryAt = s.now().Add(min(refreshPause, left))
-		return old, nil
-	}
 	// The error of the file is left out, because it can quote a line with a secret.
-	return credentials.Value{}, fmt.Errorf("no credentials: AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY aren't set, "+
+	return nil, keys, fmt.Errorf("no credentials: AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY aren't set, "+
 		"~/.aws/credentials has none that work, and the role of the machine or pod gave none: %.300v", err)
 }
 
+// newest returns the current keys, or the zero value. The caller holds the lock.
 func (s *keySource) newest() credentials.Value {
-	s.mu.Lock()
-	defer s.mu.Unlock()
 	if len(s.held) == 0 {
 		return credentials.Value{}
 	}
 	return s.held[0]
-}
-
-func (s *keySource) hold(keys ...credentials.Value) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	s.held = keys
 }
 
 // appearIn reports whether a text contains a part of the credentials.

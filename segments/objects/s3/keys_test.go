@@ -10,15 +10,16 @@ import (
 	"time"
 
 	"chorale/internal/must"
+	"chorale/internal/wait"
 	"chorale/segments/objects"
 
 	"github.com/minio/minio-go/v7/pkg/credentials"
 )
 
 func TestEachPartOfTheKeysIsFound(t *testing.T) {
-	var s keySource
-	s.hold(credentials.Value{AccessKeyID: "ID", SecretAccessKey: "SECRET", SessionToken: "TOKEN"},
-		credentials.Value{AccessKeyID: "OLD"})
+	s := keySource{held: []credentials.Value{
+		{AccessKeyID: "ID", SecretAccessKey: "SECRET", SessionToken: "TOKEN"}, {AccessKeyID: "OLD"},
+	}}
 
 	for _, part := range []string{"ID", "SECRET", "TOKEN", "OLD"} {
 		must.Equal(t, s.appearIn("bad value "+part), true)
@@ -26,18 +27,20 @@ func TestEachPartOfTheKeysIsFound(t *testing.T) {
 	must.Equal(t, s.appearIn("bad value"), false)
 }
 
-func TestFailedRefreshOfARole(t *testing.T) {
+func TestRefreshOfARole(t *testing.T) {
 	var (
-		down, hanging atomic.Bool
-		refreshes     atomic.Int32
-		signedWith    atomic.Value
+		down, slow atomic.Bool
+		refreshes  atomic.Int32
+		signedWith atomic.Value
 	)
 	now := time.Now()
 	expiry := now.Add(time.Hour)
+	answer := make(chan struct{})
 	service := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if slow.Load() && !wait.For(r.Context(), answer) {
+			return
+		}
 		switch n := refreshes.Add(1); {
-		case hanging.Load():
-			<-r.Context().Done()
 		case down.Load():
 			w.WriteHeader(http.StatusForbidden)
 		default:
@@ -64,9 +67,20 @@ func TestFailedRefreshOfARole(t *testing.T) {
 		_, err := s.List(t.Context(), ".", "")
 		return err
 	}
+	awaitRefresh := func() {
+		s.keys.mu.Lock()
+		done := s.keys.refreshing
+		s.keys.mu.Unlock()
+		if done != nil {
+			<-done
+		}
+	}
 	expect := func(d time.Duration, key string, wantRefreshes int32) {
 		t.Helper()
 		must.OK(t, requestAfter(d))
+		if !slow.Load() {
+			awaitRefresh()
+		}
 		if got := signedWith.Load().(string); !strings.Contains(got, key) || refreshes.Load() != wantRefreshes {
 			t.Fatalf("after %d refreshes, the request has %q", refreshes.Load(), got)
 		}
@@ -78,9 +92,7 @@ func TestFailedRefreshOfARole(t *testing.T) {
 	down.Store(true)
 	expect(40*time.Minute, "KEY1", 2)
 	expect(time.Second, "KEY1", 2)
-	hanging.Store(true)
 	expect(time.Minute, "KEY1", 3)
-	hanging.Store(false)
 
 	// Then nothing is sent, and the error names the cause. It is no refusal, so a job keeps trying.
 	err := requestAfter(10 * time.Minute)
@@ -91,4 +103,13 @@ func TestFailedRefreshOfARole(t *testing.T) {
 	expiry = now.Add(time.Hour)
 	down.Store(false)
 	expect(0, "KEY5", 5)
+
+	// Requests neither wait for a slow refresh nor end it.
+	expiry = now.Add(2 * time.Hour)
+	slow.Store(true)
+	expect(50*time.Minute, "KEY5", 5)
+	expect(time.Minute, "KEY5", 5)
+	close(answer)
+	awaitRefresh()
+	expect(0, "KEY6", 6)
 }
