@@ -179,8 +179,8 @@ func (o *objectsCmd) print(w io.Writer, r *api.CheckObjectsResponse) error {
 			p.Name, cli.Plural(p.Objects, "object"), p.PinnedBy, localTime(p.PinTime.AsTime()))
 	}
 	if r.Fenced {
-		fmt.Fprintln(t, "fenced\tthis cluster may be a copy of another one that needs the same objects, "+
-			"so it deletes no objects: see --take-over in the help")
+		fmt.Fprintln(t, "fenced\tthe store doesn't list this node as an owner, so it deletes no objects. "+
+			"Check the URL above. If it is right, this cluster may be a copy of another one: see --take-over in the help")
 	}
 	if len(r.Lost)+len(r.Orphans) == 0 {
 		fmt.Fprintln(t, "result\tno lost objects and no orphans")

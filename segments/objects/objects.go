@@ -40,7 +40,7 @@ func IsRefusal(err error) bool {
 // A Store repeats no request; package cold does.
 type Store interface {
 	// Put creates or replaces an object, atomically and durably. It stores nothing if r fails before it has
-	// returned size bytes. It may rewind r, to compute a checksum first.
+	// returned size bytes. It may rewind r to compute a checksum first, and then stores only bytes that match it.
 	Put(ctx context.Context, key string, r io.ReadSeeker, size int64) error
 	// Get returns n > 0 bytes of an object, starting at off. It returns fewer bytes if the object ends earlier.
 	Get(ctx context.Context, key string, off, n int64) (io.ReadCloser, error)
@@ -87,7 +87,9 @@ func JoinPages(list func(token string) (Page, error), report func(int64)) (map[s
 
 // Multipart is a Store that takes large objects only in parts. The object appears when CompleteParts succeeds.
 type Multipart interface {
-	// PartBytes returns the size of the parts of an object, except for the last. If that is the whole size, use Put.
+	// MaxPutBytes returns the size of the largest object that Put accepts.
+	MaxPutBytes() int64
+	// PartBytes returns the size of the parts of an object, except for the last.
 	PartBytes(size int64) int64
 	// BeginParts starts an upload, and returns its ID.
 	BeginParts(ctx context.Context, key string) (id string, err error)

@@ -41,6 +41,17 @@ var (
 	errNoOwner = errors.New("no leader has used the object store yet: check that the leader has --object-store")
 )
 
+// noRecordError is an ErrFenced: the cluster has written an owner record, but this node's store has none. A copy of the
+// cluster would find the original's record, so the usual cause is a wrong URL.
+type noRecordError struct{}
+
+func (noRecordError) Error() string {
+	return "the object store has no intact record of this cluster, so this node neither uploads nor deletes objects. " +
+		"Check that its --object-store is the right URL. Only if it is, run chorale objects --take-over"
+}
+
+func (noRecordError) Unwrap() error { return ErrFenced }
+
 // CheckOwner returns ErrFenced unless this node may delete and replace objects. It asks the store each time.
 func (ol *Offloader) CheckOwner(ctx context.Context) error {
 	s := ol.o
@@ -53,6 +64,8 @@ func (ol *Offloader) CheckOwner(ctx context.Context) error {
 		return err
 	case owner == nil && !ol.hasOwned():
 		return errNoOwner
+	case owner == nil:
+		return noRecordError{}
 	}
 	return ErrFenced
 }
@@ -233,6 +246,8 @@ func (ol *Offloader) updateOwner(
 	switch {
 	case next == nil && !ol.hasOwned():
 		return fmt.Errorf("it uploads nothing: %w", ErrFenced)
+	case next == nil && old == nil:
+		return noRecordError{}
 	case next == nil:
 		return fmt.Errorf("it deletes none of them: %w", ErrFenced)
 	case !maps.Equal(next, old):

@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"maps"
 	"slices"
 	"sync"
@@ -127,9 +128,18 @@ func firstBatch(files []segments.FileMeta) []segments.FileMeta {
 func (ol *Offloader) uploadAll(
 	ctx context.Context, s manifest.Bucket, files []segments.FileMeta, failed map[segments.Hash]time.Time,
 ) (added []manifest.Upload, err error) {
+	if len(files) == 0 {
+		return nil, nil
+	}
+
 	suffix := ""
-	if len(files) > 0 && ol.CheckOwner(ctx) != nil { // a copy and its original must not write the same key
+	switch err := ol.CheckOwner(ctx); {
+	case err == noRecordError{}: // the other nodes wouldn't find the objects; keepOwner reports it
+		return nil, errTryAgain
+	case errors.Is(err, ErrFenced): // a copy and its original must not write the same key
 		suffix = "-" + ol.o.Site
+	case err != nil:
+		return nil, err
 	}
 
 	var mu sync.Mutex // guards added and failed
@@ -171,11 +181,16 @@ func (ol *Offloader) upload(ctx context.Context, f segments.FileMeta, key string
 	ol.uploading.Store(&f, nil) // before OpenFile, so that PurgeObjects sees each upload that gets its file
 	defer ol.uploading.Delete(&f)
 
-	source, _, err := ol.o.History.OpenFile(f.Hash)
+	file, _, err := ol.o.History.OpenFile(f.Hash)
 	if err != nil {
 		return manifest.Object{}, err
 	}
-	defer source.Close()
+	defer file.Close()
+
+	source := io.ReaderAt(file)
+	if _, borrowed := ol.o.History.Manifest().Bucket.Objects[f.Hash]; borrowed {
+		source = cold.Remote{ReaderAt: file}
+	}
 
 	// An upload can wait for the store for minutes, and must not keep a replaced file on the disk for that long. But it
 	// must not abandon a running request. An erasure waits for the upload to end, and then lists the store. It would

@@ -4,8 +4,10 @@ import (
 	"bytes"
 	"context"
 	"io"
+	"math"
 	"slices"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -15,9 +17,11 @@ import (
 	"chorale/node/status/failure"
 	"chorale/raftfsm"
 	"chorale/segments"
+	"chorale/segments/manifest"
 	"chorale/segments/objects"
 	"chorale/segments/objects/cold"
 	"chorale/segments/objects/faulty"
+	"chorale/segments/objects/fence"
 
 	"github.com/hashicorp/go-hclog"
 )
@@ -90,6 +94,7 @@ func TestTransferIsOvertaken(t *testing.T) {
 		client := cold.Uncached(objects.Dir{FS: disk.NewMem(2)})
 		defer client.Close()
 		ol := w.offloader(client)
+		w.must(fence.WriteOwner(t.Context(), client, cluster, fence.Owner{"n1": "here"}))
 		replaced, bucket := w.files[2:4], w.log.Manifest().Bucket
 		w.compact(replaced)
 		w.build()
@@ -147,5 +152,81 @@ func TestNoObjectAppearsAfterItsUpload(t *testing.T) {
 		listed := must.Get(objects.Sizes(t.Context(), store, "."))
 		time.Sleep(time.Minute)
 		must.Equal(t, len(must.Get(objects.Sizes(t.Context(), store, "."))), len(listed))
+	})
+}
+
+// TestWrongBucket gives the leader of a cluster that has used one store the URL of another.
+func TestWrongBucket(t *testing.T) {
+	inBubble(t, func(t *testing.T, w *fixture) {
+		w.must(w.log.InstallObjectEdit(segments.ObjectEdit{Owner: cluster}))
+		store := objects.Dir{FS: disk.NewMem(2)}
+		client := cold.Uncached(store)
+		defer client.Close()
+		ol := w.offloader(client)
+
+		ctx, cancel := context.WithTimeout(t.Context(), time.Hour)
+		defer cancel()
+		settled := func(m segments.Manifest) []segments.FileMeta { return m.Files }
+		go ol.Upload(ctx, settled, func(_ context.Context, e any) error {
+			return w.log.InstallObjectEdit(e.(segments.ObjectEdit))
+		})
+
+		time.Sleep(10 * time.Minute)
+		must.Equal(t, len(must.Get(objects.Sizes(ctx, store, "."))), 0)
+		must.Fail(t, ol.CheckOwner(ctx), ErrFenced)
+		if problems := strings.Join(ol.Status().Problems, ";"); !strings.Contains(problems, "is the right URL") {
+			t.Errorf("the problems are %q", problems)
+		}
+
+		w.must(ol.TakeOver(ctx)) // the URL was right after all, and somebody had deleted the record
+		time.Sleep(10 * time.Minute)
+		must.Equal(t, len(w.log.Manifest().Bucket.Objects), len(w.files))
+	})
+}
+
+// rewinding is a store that reads each body twice, as S3 does. It counts the bytes that are downloaded from one key.
+type rewinding struct {
+	objects.Store
+	objects.Multipart
+	watched    string
+	downloaded atomic.Int64
+}
+
+func (*rewinding) MaxPutBytes() int64 { return math.MaxInt64 }
+
+func (s *rewinding) Put(ctx context.Context, key string, r io.ReadSeeker, size int64) error {
+	must.Get(io.Copy(io.Discard, r))
+	must.Get(r.Seek(0, io.SeekStart))
+	return s.Store.Put(ctx, key, r, size)
+}
+
+func (s *rewinding) Get(ctx context.Context, key string, off, n int64) (io.ReadCloser, error) {
+	if key == s.watched {
+		s.downloaded.Add(n)
+	}
+	return s.Store.Get(ctx, key, off, n)
+}
+
+// TestBorrowedObjectIsDownloadedOnce copies an object of the cluster from whose backup this one was restored.
+func TestBorrowedObjectIsDownloadedOnce(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		store := &rewinding{Store: objects.Dir{FS: disk.NewMem(2)}}
+		client := cold.Uncached(store)
+		defer client.Close()
+		w := newFixture(t, client)
+		ol, f := w.offloader(client), w.files[0]
+
+		store.watched = manifest.Bucket{}.Key(strings.Repeat("f", 32), f)
+		o := must.Get(ol.upload(t.Context(), f, store.watched))
+		w.must(w.log.InstallObjectEdit(segments.ObjectEdit{Add: []manifest.Upload{manifest.NewUpload(f, o)}}))
+		w.log.RaiseLocalFrom(f.Last + 1)
+		w.log.Evict(f, o.Key)
+		w.build()
+
+		store.downloaded.Store(0)
+		must.Get(ol.upload(t.Context(), f, manifest.Bucket{}.Key(cluster, f)))
+		if got := store.downloaded.Load(); got < f.Bytes || got > f.Bytes+int64(len(o.Footer)) {
+			t.Errorf("downloaded %d bytes to copy %d", got, f.Bytes)
+		}
 	})
 }

@@ -3,6 +3,7 @@ package cold
 import (
 	"bufio"
 	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -22,6 +23,8 @@ import (
 const (
 	// copyBytes is how much of a file an upload reads at once. The source can be another object.
 	copyBytes = 4 << 20
+	// maxHeldBytes is the largest Remote source that an upload holds in memory as a whole. A file of the usual size fits.
+	maxHeldBytes = 48 << 20
 	// verifyRanges is in how many requests an object is verified: its start, its middle and its end. Readers ask for
 	// ranges, and a store or a proxy that returns whole objects correctly can still get those wrong.
 	verifyRanges = 3
@@ -125,6 +128,10 @@ type writerFunc func([]byte) (int, error)
 
 func (f writerFunc) Write(b []byte) (int, error) { return f(b) }
 
+// Remote marks the source of an upload as another object. A store may read the body of a request twice, which for such
+// a source would mean a second download. So the upload sends it from memory, in parts if it is large.
+type Remote struct{ io.ReaderAt }
+
 // Upload writes a file to the store and verifies the object. It waits through an outage. A damaged source never
 // replaces an existing object.
 func (c *Client) Upload(
@@ -156,15 +163,20 @@ func (c *Client) upload(ctx context.Context, r request, key string, f manifest.F
 	r.timeout = putTimeout + time.Duration(min(f.Bytes, bufferedBytes)/minPutRate)*time.Second
 	r.check = c.mayChange
 
+	store, takesParts := c.store.(objects.Multipart)
+	_, isRemote := source.(Remote)
+
 	var err error
-	if store, ok := c.store.(objects.Multipart); ok && store.PartBytes(f.Bytes) < f.Bytes {
+	switch {
+	case takesParts && (f.Bytes > store.MaxPutBytes() || (isRemote && f.Bytes > maxHeldBytes)):
 		err = c.uploadParts(ctx, r, store, key, newCheckedReader(source, f))
-	} else {
-		_, err = do(ctx, c, r, func(ctx context.Context, progress io.Writer) (any, error) {
-			c.count(func(s *Stats) { s.Others++ })
-			from := newCheckedReader(source, f)
-			return nil, from.explain(c.store.Put(ctx, key, watched{from, progress}, f.Bytes))
-		})
+	case takesParts && isRemote:
+		held := make([]byte, f.Bytes)
+		if _, err = io.ReadFull(newCheckedReader(source, f), held); err == nil {
+			err = c.uploadWhole(ctx, r, key, f, bytes.NewReader(held))
+		}
+	default:
+		err = c.uploadWhole(ctx, r, key, f, source)
 	}
 	if err != nil {
 		return fmt.Errorf("%s: %w", r.what, err)
@@ -172,6 +184,18 @@ func (c *Client) upload(ctx context.Context, r request, key string, f manifest.F
 
 	c.count(func(s *Stats) { s.Sent += f.Bytes })
 	return nil
+}
+
+// uploadWhole uploads a file in one request.
+func (c *Client) uploadWhole(
+	ctx context.Context, r request, key string, f manifest.FileMeta, source io.ReaderAt,
+) error {
+	_, err := do(ctx, c, r, func(ctx context.Context, progress io.Writer) (any, error) {
+		c.count(func(s *Stats) { s.Others++ })
+		from := newCheckedReader(source, f)
+		return nil, from.explain(c.store.Put(ctx, key, watched{from, progress}, f.Bytes))
+	})
+	return err
 }
 
 // uploadParts makes a multipart upload, in which each part is a request of its own.
@@ -237,6 +261,8 @@ func (w watched) Read(b []byte) (int, error) { return io.TeeReader(w.ReadSeeker,
 type checkedReader struct {
 	source io.ReaderAt
 	file   manifest.FileMeta
+	// verified is true after a complete pass. A second one needs no hash, because the store compares it with the first.
+	verified bool
 
 	// These fields belong to one pass over the file.
 	r    *bufio.Reader
@@ -270,12 +296,8 @@ func (r *checkedReader) Seek(offset int64, whence int) (int64, error) {
 
 func (r *checkedReader) Read(b []byte) (int, error) {
 	n, err := r.r.Read(b)
-	_, _ = r.sum.Write(b[:n])
-	r.read += int64(n)
-	if r.read == r.file.Bytes || err == io.EOF {
-		if bad := r.sum.Check(r.file); bad != nil {
-			err = bad
-		}
+	if !r.verified {
+		err = cmp.Or(r.hash(b[:n], err == io.EOF), err)
 	}
 	if err == nil || err == io.EOF {
 		return n, err
@@ -294,6 +316,19 @@ func (r *checkedReader) Read(b []byte) (int, error) {
 	defer r.mu.Unlock()
 	r.err = err
 	return 0, err
+}
+
+// hash takes the next bytes of the file, and checks the hash at its end.
+func (r *checkedReader) hash(b []byte, atEOF bool) error {
+	_, _ = r.sum.Write(b)
+	r.read += int64(len(b))
+	if r.read < r.file.Bytes && !atEOF {
+		return nil
+	}
+
+	err := r.sum.Check(r.file)
+	r.verified = err == nil
+	return err
 }
 
 // explain returns the source's error if reading has failed. Otherwise it returns err.

@@ -24,8 +24,8 @@ import (
 )
 
 const (
-	// maxSinglePut is the largest object that S3 accepts in one request. Only larger objects get a multipart
-	// upload, because a failed multipart upload leaves hidden parts that cost money.
+	// maxSinglePut is the largest object that S3 accepts in one request. Package cold avoids multipart
+	// uploads if it can, because a failed multipart upload leaves hidden parts that cost money.
 	maxSinglePut = 5 << 30
 	// A multipart upload keeps one part in memory. Parts are larger only if maxParts of them wouldn't be enough.
 	partBytes, maxParts = 16 << 20, 10000
@@ -127,13 +127,11 @@ func contentMD5(body io.ReadSeeker, size int64) (string, error) {
 	return base64.StdEncoding.EncodeToString(sum.Sum(nil)), err
 }
 
+// MaxPutBytes implements objects.Multipart.
+func (s *store) MaxPutBytes() int64 { return s.maxSinglePut }
+
 // PartBytes implements objects.Multipart.
-func (s *store) PartBytes(size int64) int64 {
-	if size <= s.maxSinglePut {
-		return size
-	}
-	return max(partBytes, size/maxParts+1)
-}
+func (s *store) PartBytes(size int64) int64 { return max(partBytes, size/maxParts+1) }
 
 // BeginParts implements objects.Multipart.
 func (s *store) BeginParts(ctx context.Context, key string) (string, error) {

@@ -308,3 +308,42 @@ func TestUnnamedRange(t *testing.T) {
 		}
 	}
 }
+
+// countedSource counts the bytes that are read from it.
+type countedSource struct {
+	io.ReaderAt
+	read atomic.Int64
+}
+
+func (s *countedSource) ReadAt(b []byte, off int64) (int, error) {
+	n, err := s.ReaderAt.ReadAt(b, off)
+	s.read.Add(int64(n))
+	return n, err
+}
+
+// TestRemoteSourceIsReadOnce uploads a file that fits into memory, and one that doesn't. The first attempt of each fails.
+func TestRemoteSourceIsReadOnce(t *testing.T) {
+	var throttle atomic.Bool
+	client := cold.Uncached(serve(t, func(w http.ResponseWriter, r *http.Request) bool {
+		if r.Method != http.MethodPut || !throttle.Swap(false) {
+			return false
+		}
+		_, _ = io.Copy(io.Discard, r.Body)
+		http.Error(w, "<Error><Code>SlowDown</Code></Error>", http.StatusServiceUnavailable)
+		return true
+	})("bucket"))
+	defer client.Close()
+
+	for _, size := range []int{100_000, 3*partBytes + 1} {
+		data := strings.Repeat("x", size)
+		f := manifest.FileMeta{Bytes: int64(size), Hash: sha256.Sum256([]byte(data))}
+		source := &countedSource{ReaderAt: strings.NewReader(data)}
+		throttle.Store(true)
+		o := must.Get(client.Upload(t.Context(), "a/1", f, cold.Remote{ReaderAt: source}))
+		must.Equal(t, source.read.Load(), int64(size+len(o.Footer)))
+	}
+
+	damaged := cold.Remote{ReaderAt: strings.NewReader("x")}
+	_, err := client.Upload(t.Context(), "a/2", manifest.FileMeta{Bytes: 1}, damaged)
+	must.Fail(t, err, cold.ErrBadSource)
+}
