@@ -78,9 +78,9 @@ func (c conn) try(ctx context.Context, options []grpc.CallOption, call func(cont
 		if err == nil {
 			waits.end(only.address)
 		}
-		return err
+		return unanswered(err)
 	}
-	return c.client.try(ctx, call)
+	return unanswered(c.client.try(ctx, call))
 }
 
 // Invoke makes a unary call.
@@ -196,7 +196,7 @@ func (s *serverStream) receiveMore(response any) error {
 	case s.conn.client.ctx.Err() != nil:
 		return fmt.Errorf("%w: the client", ErrClosed)
 	case s.ctx.Err() != nil:
-		return s.ctx.Err()
+		return unanswered(s.ctx.Err())
 	}
 
 	e := s.node.failure(err)

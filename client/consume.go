@@ -19,7 +19,7 @@ type ConsumeOptions struct {
 	Attempts int
 	// DeadLetterAfter is how long it must also have been failing, so that an outage of a database makes no dead letters.
 	// The default is 5 minutes, or none if Attempts is 1 or 2. A negative value means none. The time begins again if the
-	// slot moves, and after a pause. Experimental.
+	// slot moves, and after a pause or a Temporary error. Experimental.
 	DeadLetterAfter time.Duration
 	// MaxBatch limits the messages in one call of the handler of ConsumeBatches. The default is 500.
 	MaxBatch int

@@ -2,6 +2,7 @@ package client
 
 import (
 	"cmp"
+	"context"
 	"errors"
 	"fmt"
 	"log/slog"
@@ -24,6 +25,8 @@ func Permanent(err error) error { return mark(err, true) }
 
 // Temporary marks an error of a handler as one that will pass, such as a lost connection to a database. It never makes
 // the message a dead letter, so the slot waits for as long as the error lasts. Temporary(nil) is nil.
+//
+// This package's own errors of an outage need no mark: ErrUnavailable, ErrUncertain, and the deadline of a call.
 func Temporary(err error) error { return mark(err, false) }
 
 type markedError struct {
@@ -44,11 +47,35 @@ func (e *markedError) Error() string { return fmt.Sprint(e.cause) }
 // Unwrap returns the cause.
 func (e *markedError) Unwrap() error { return e.cause }
 
-// markOf returns the outermost mark of an error, or nil.
-func markOf(err error) (m *markedError) {
+// markOf returns the outermost mark of an error, or nil. Without one, this client's own errors of an outage count as
+// Temporary.
+func markOf(err error) *markedError {
 	defer func() { _ = recover() }() // the program's error can be a nil pointer, whose Unwrap panics
-	m, _ = errors.AsType[*markedError](err)
-	return m
+	if m, ok := errors.AsType[*markedError](err); ok {
+		return m
+	}
+
+	_, timedOut := errors.AsType[unansweredError](err)
+	uncertain := errors.Is(err, ErrUncertain) && !errors.Is(err, ErrForgotten) // that one is an answer, and stays
+	if timedOut || uncertain || errors.Is(err, ErrUnavailable) {
+		return &markedError{cause: err}
+	}
+	return nil
+}
+
+// unansweredError is the context.DeadlineExceeded of a call that was waiting for the cluster. That is all a handler
+// gets from a frozen node, and its database can cause the same error, so only the type tells the two apart.
+type unansweredError struct{ error }
+
+// Unwrap returns the context's error.
+func (e unansweredError) Unwrap() error { return e.error }
+
+// unanswered returns the result of a wait for the cluster, which it wraps if it is a bare timeout.
+func unanswered(err error) error {
+	if err == context.DeadlineExceeded {
+		return unansweredError{err}
+	}
+	return err
 }
 
 // withDefaults fills in the options that say when to give up.
@@ -62,7 +89,7 @@ func (o ConsumeOptions) withDefaults() ConsumeOptions {
 
 // streak is the failed attempts of one message. The zero value has none.
 type streak struct {
-	since  time.Time // the first failure, or the first after the last pause
+	since  time.Time // the first failure, or the first after the last pause or Temporary error
 	pauses uint64    // Consumer.pauses at that time
 }
 
@@ -71,7 +98,11 @@ func (c *consumption) failed(in Input, err error, s *streak) (givesUp bool) {
 	if pauses := c.consumer.pauses.Load(); s.since.IsZero() || pauses != s.pauses {
 		*s = streak{since: time.Now(), pauses: pauses}
 	}
-	givesUp = c.givesUp(in, markOf(err), time.Since(s.since))
+	mark := markOf(err)
+	givesUp = c.givesUp(in, mark, time.Since(s.since))
+	if mark != nil && !mark.permanent { // or the first other error after a long outage would make a dead letter
+		*s = streak{}
+	}
 
 	c.consumer.failures.Add(1)
 	if c.OnFailure != nil {

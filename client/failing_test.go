@@ -1,6 +1,7 @@
 package client
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"net/url"
@@ -19,6 +20,7 @@ func TestWhenAMessageBecomesADeadLetter(t *testing.T) {
 		letter     uint64
 		event      bool
 		pauseAfter int
+		downUntil  int // the last attempt that fails with ErrUnavailable instead
 		want       int
 	}{
 		"defaults":            {err: plain, want: 6},
@@ -37,6 +39,14 @@ func TestWhenAMessageBecomesADeadLetter(t *testing.T) {
 		"a letter":            {err: plain, letter: 7, want: 3},
 		"a letter, permanent": {err: Permanent(plain), letter: 7, want: 1},
 		"a letter, temporary": {err: Temporary(plain), letter: 7, want: never},
+
+		"unavailable":           {err: fmt.Errorf("a: %w", ErrNotReady), want: never},
+		"uncertain":             {err: errors.Join(plain, ErrUncertain), want: never},
+		"unavailable, marked":   {err: Permanent(ErrUnavailable), want: 1},
+		"a letter, unavailable": {err: ErrUnavailable, letter: 7, want: never},
+		"a forgotten number":    {err: ErrForgotten, want: 6},
+		"another timeout":       {err: context.DeadlineExceeded, want: 6},
+		"after an outage":       {err: plain, downUntil: 20, want: 26},
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			c.options.DeadLetter, c.options.OnFailure = "failed", func(Input, error) {}
@@ -49,7 +59,11 @@ func TestWhenAMessageBecomesADeadLetter(t *testing.T) {
 			var failures streak
 			got := never
 			for in.Attempt = 1; in.Attempt < 100 && got == never; in.Attempt++ {
-				if run.failed(in, c.err, &failures) {
+				err := c.err
+				if in.Attempt <= c.downUntil {
+					err = ErrUnavailable
+				}
+				if run.failed(in, err, &failures) {
 					got = in.Attempt
 				}
 				if in.Attempt == c.pauseAfter {

@@ -37,7 +37,7 @@ func (c *Client) loadPage(ctx context.Context, q *api.TopicLoad, mayShare bool) 
 		p, err = n.loadInOwnCall(ctx, q)
 		return err
 	})
-	return p, err
+	return p, unanswered(err)
 }
 
 // loadShared makes a load through the node's loadQueue. The error can be errNeedsOwnCall.

@@ -164,7 +164,7 @@ func (w *waiter) explain(err error) error {
 	if throttled := w.throttled(); throttled != nil {
 		return fmt.Errorf("%w while waiting for a quota: %w", err, throttled)
 	}
-	return err
+	return unanswered(err)
 }
 
 // report calls onWait, if a report is due.
