@@ -30,6 +30,10 @@ const ReasonTooCostly = "TOO_COSTLY"
 // ReasonWhereFailed is like ReasonTooCostly, for a message that the condition can't judge.
 const ReasonWhereFailed = "WHERE_FAILED"
 
+// ReasonFileLost means that a read needs a damaged or missing data file, and that the cluster has no other node that
+// could supply it. Its status code is codes.FailedPrecondition.
+const ReasonFileLost = "FILE_LOST"
+
 // The values of SubscribeRequest.WhereErrors. The empty string means WhereErrorsFail.
 const (
 	WhereErrorsFail  = "fail"

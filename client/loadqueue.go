@@ -289,7 +289,7 @@ func (q *loadQueue) failed(err error) error {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 
-	// An older node lacks the method, a proxy may not pass it on, and a user token has no right to it.
+	// A proxy may not pass the method on, and a user token has no right to it.
 	if code := status.Code(err); code == codes.Unimplemented || code == codes.PermissionDenied {
 		q.refusedAt = time.Now()
 		err = errNeedsOwnCall

@@ -684,16 +684,3 @@ func TestUntilTipEndsWhereItSaid(t *testing.T) {
 		}
 	})
 }
-
-// TestLatestOnOldNode checks that the client doesn't take the history for the latest values.
-func TestLatestOnOldNode(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		waiting, cancel := context.WithTimeout(ctx, time.Minute)
-		defer cancel()
-		o := SubscribeOptions{Filters: []string{"**"}, From: Latest()}
-		if _, err := filled(t, 1, 20).dial(t, Options{}).Subscribe(waiting, o); err == nil ||
-			!strings.Contains(err.Error(), "upgrade it") {
-			t.Errorf("got %v", err)
-		}
-	})
-}

@@ -12,7 +12,6 @@ import (
 	"chorale/client"
 	"chorale/client/admin"
 	"chorale/cmd/internal/cli"
-	"chorale/internal/topic"
 
 	"github.com/spf13/cobra"
 )
@@ -316,7 +315,7 @@ func (g *groupsCmd) seek(cmd *cobra.Command, c *client.Client, args []string) er
 	if moves { // only package client can encode a start
 		preview, err = c.PreviewSeek(ctx, group.Name, g.from.Start, g.filters...)
 	} else { // learn of a refusal before the confirmation, and in a dry run
-		err = previewFilters(ctx, c, group, g.filters)
+		_, err = c.PreviewSeek(ctx, group.Name, client.Tip(), g.filters...)
 	}
 	if err != nil {
 		return err
@@ -345,26 +344,6 @@ func (g *groupsCmd) seek(cmd *cobra.Command, c *client.Client, args []string) er
 		return err
 	}
 	return g.show(cmd, c, args)
-}
-
-// previewFilters returns the error with which a change of only the filters would fail. It also fails if the node would
-// skip the stored messages of an added filter. Only such a node refuses a preview without a start.
-func previewFilters(ctx context.Context, c *client.Client, g *api.Group, filters []string) error {
-	_, err := groupsStub(c).PreviewSeek(ctx, &api.SeekGroupRequest{Name: g.Name, Filters: filters})
-	if !errors.Is(err, client.ErrInvalid) {
-		return err
-	}
-	if _, err := c.PreviewSeek(ctx, g.Name, client.Tip(), filters...); err != nil {
-		return err // the refusal had another reason
-	}
-
-	for _, filter := range filters {
-		if !slices.ContainsFunc(g.Filters, func(own string) bool { return topic.Covers(own, filter) }) {
-			return fmt.Errorf("the node is too old to give the group the stored messages of %s: upgrade all nodes first",
-				filter)
-		}
-	}
-	return nil
 }
 
 func encodeAmount(a client.Amount) *api.Amount {

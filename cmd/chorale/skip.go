@@ -1,7 +1,6 @@
 package main
 
 import (
-	"errors"
 	"fmt"
 	"io"
 	"time"
@@ -58,9 +57,6 @@ func (g *groupsCmd) skip(cmd *cobra.Command, c *client.Client, args []string, ke
 	if err != nil {
 		return err
 	}
-	if keep && !s.Duplicate && s.DeadLetterTopic == "" { // the node has ignored the field
-		return errors.New("the node is too old to keep the message as a dead letter: upgrade it first")
-	}
 
 	plan := "%s would skip %s.\n"
 	question := "Skip it?"
@@ -99,8 +95,6 @@ func (g *groupsCmd) skip(cmd *cobra.Command, c *client.Client, args []string, ke
 		text = fmt.Sprintf(result, name, skippedText(s))
 		if s.DeadLetterTopic != "" {
 			text += "It is a dead letter now: see chorale groups dead-letters list.\n"
-		} else if keep && !s.Duplicate {
-			return fmt.Errorf("%s has skipped seq %d, but the node is too old to keep it as a dead letter", name, q.Seq)
 		}
 	}
 

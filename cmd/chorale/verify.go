@@ -152,7 +152,7 @@ func (n nodeFiles) checkColdRead() error {
 		return nil
 	}
 	return fmt.Errorf("the check is incomplete: node %s hasn't read the cold file %s. Run the command again. "+
-		"If that doesn't help, upgrade the node, and check its --object-store", n.id, n.files[i].Name)
+		"If that doesn't help, check the node's --object-store", n.id, n.files[i].Name)
 }
 
 // filesOf asks a node for its files. If deep is set, the node reads them first.

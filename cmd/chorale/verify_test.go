@@ -52,7 +52,7 @@ func TestCompareFiles(t *testing.T) {
 	}
 }
 
-// TestUnreadColdFile: a node of an earlier version passes over its cold files in a deep check.
+// TestUnreadColdFile: a deep check passes over a cold file that the node can't find.
 func TestUnreadColdFile(t *testing.T) {
 	for _, verified := range []bool{false, true} {
 		n := nodeFiles{files: []*api.FileCheck{check("a", 1, 10), {State: api.FileCheck_COLD, Verified: verified}}}

@@ -77,7 +77,7 @@ func (s *Caller) previewSeek(ctx context.Context, q *api.SeekGroupRequest) (*api
 	if err := s.checkMayChange(q.Name); err != nil {
 		return nil, err
 	}
-	if q.Start == nil && len(q.Filters) == 0 {
+	if q.Start == nil {
 		return nil, fmt.Errorf("%w: missing start: give a new start position for the group", replica.ErrInvalid)
 	}
 	filters, err := s.groupFilters(ctx, q.Name, q.Filters)
@@ -97,9 +97,6 @@ func (s *Caller) previewSeek(ctx context.Context, q *api.SeekGroupRequest) (*api
 		return nil, err
 	}
 
-	if q.Start == nil { // the slots keep their positions
-		return &api.PreviewSeekResponse{Skipped: &api.Amount{}, Repeated: &api.Amount{}}, nil
-	}
 	if filters == nil {
 		filters = g.Filters
 	}

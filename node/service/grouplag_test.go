@@ -79,10 +79,6 @@ func TestPreviewSeek(t *testing.T) {
 			t.Errorf("%v: got %s skipped and repeated, want %s", q, got, want)
 		}
 	}
-	onlyFilters := &api.SeekGroupRequest{Name: "g", Filters: []string{"a/**", "b"}}
-	if p := must.Get(PreviewSeek.Do(t.Context(), r.root, onlyFilters)); p.Skipped.High+p.Repeated.High > 0 {
-		t.Errorf("without a start: got %v", p)
-	}
 	if g := r.groupWithLag(r.root, "g"); g.Slots[0].Seq != 3 || g.Filters[0] != "a/**" {
 		t.Errorf("a preview has changed the group: %v", g)
 	}
