@@ -7,7 +7,6 @@ import (
 	"io"
 	"math/rand/v2"
 	"net"
-	"strconv"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -234,7 +233,7 @@ func TestReadsReserveNoMemoryWhileTheyWaitForTheStore(t *testing.T) {
 }
 
 // TestReadFileSaysWhetherTheStoreIsDown checks the detail on which a backup relies. It waits through an outage, but
-// must not wait for an object that is lost.
+// must not wait for an object that is lost. The rig has one node, so no other has a copy.
 func TestReadFileSaysWhetherTheStoreIsDown(t *testing.T) {
 	for fault, isOutage := range map[faulty.Fault]bool{faulty.Unreachable: true, faulty.Empty: false} {
 		withColdTopics(t, func(r *rig, store *slowStore) {
@@ -243,7 +242,7 @@ func TestReadFileSaysWhetherTheStoreIsDown(t *testing.T) {
 			err := ReadFile.Do(r.t.Context(), r.root, q, func(*api.FetchFileResponse) error { return nil })
 
 			e, ok := errors.AsType[*Error](err)
-			if !ok || e.Details[api.OutageKey] != strconv.FormatBool(isOutage) {
+			if !ok || (e.Details[api.OutageKey] == "true") != isOutage || (e.Reason == api.ReasonFileLost) == isOutage {
 				t.Errorf("%s: got %#v, want %s to be %v", fault, err, api.OutageKey, isOutage)
 			}
 		})
