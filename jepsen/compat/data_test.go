@@ -66,7 +66,7 @@ func runScript(t *testing.T, kept, name string, recording bool) bool {
 		commands := doctest.Commands()
 		maps.Copy(commands, map[string]func(*testscript.TestScript, bool, []string){
 			"node": s.node, "answer": s.answer, "frames": s.frames, "metrics": s.metrics,
-			"goclient": goClient, "agekey": ageKey,
+			"goclient": goClient, "agekey": ageKey, "kafka": startKafka,
 		})
 		testscript.Run(t, testscript.Params{
 			Dir: dir, Cmds: commands,

@@ -18,7 +18,8 @@ import (
 
 // frozenData has the SHA-256 of each version's data. Later releases must open exactly those bytes, so no line changes.
 var frozenData = map[string]string{
-	"v0.1.0": "26091bc1862205c7cc89743680bb2bfbfb498b3000ea95715219ae45c78fa414", // commit 1a6dbfc9
+	"v0.1.0":          "26091bc1862205c7cc89743680bb2bfbfb498b3000ea95715219ae45c78fa414", // commit 1a6dbfc9
+	"v0.1.0-28b8b188": "efed33026e663fb792a1483afd1b709aaea93b33ec4c916a3691f6a089eb41f0",
 }
 
 func TestFrozenDataIsKept(t *testing.T) {
@@ -38,8 +39,9 @@ func TestFreeze(t *testing.T) {
 	}
 	needBinary(t)
 	version := "v" + strings.TrimPrefix(*freeze, "v")
-	if !regexp.MustCompile(`^v\d+\.\d+\.\d+$`).MatchString(version) {
-		t.Fatalf("%q is not the number of a release. Usage: make freeze VERSION=1.2.3", *freeze)
+	if !regexp.MustCompile(`^v\d+\.\d+\.\d+(-[0-9a-f]{8})?$`).MatchString(version) {
+		t.Fatalf("%q is neither a release, nor a release and a later commit. "+
+			"Usage: make freeze VERSION=1.2.3, or VERSION=1.2.3-0123abcd", *freeze)
 	}
 	kept := filepath.Join("testdata", version)
 	if _, err := os.Stat(kept); err == nil {
