@@ -12,11 +12,14 @@ import (
 // raftfsm/DESIGN.md explains how to add a level.
 type FeatureLevel uint8
 
+// Level2 follows the level of version 0.1.0. docs/reference/compatibility.md lists what it allows.
+const Level2 FeatureLevel = 2
+
 // newestFeatures is the level of this version of the program.
-const newestFeatures FeatureLevel = 1
+const newestFeatures = Level2
 
 // featureLevel overrides newestFeatures, so that a test can build a "next version":
-// -ldflags '-X chorale/raftfsm.featureLevel=2'.
+// -ldflags '-X chorale/raftfsm.featureLevel=3'.
 var featureLevel string
 
 // NewestFeatures returns the highest feature level that this build supports. All lower levels are supported, too.
