@@ -215,6 +215,69 @@ func (x *CreateTokenRequest) GetGroup() string {
 	return ""
 }
 
+type RenewTokenRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	// How long the earlier secrets still work, unless they would have ended sooner. Unset to end them at once.
+	Grace *durationpb.Duration `protobuf:"bytes,2,opt,name=grace,proto3" json:"grace,omitempty"`
+	// How long the token is valid from now on, at most as long as its parent. Only an ancestor of the token can set it.
+	// Unset to keep the expiry, which is refused if the token has expired.
+	Ttl           *durationpb.Duration `protobuf:"bytes,3,opt,name=ttl,proto3" json:"ttl,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RenewTokenRequest) Reset() {
+	*x = RenewTokenRequest{}
+	mi := &file_chorale_v1_access_proto_msgTypes[3]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RenewTokenRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RenewTokenRequest) ProtoMessage() {}
+
+func (x *RenewTokenRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_chorale_v1_access_proto_msgTypes[3]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RenewTokenRequest.ProtoReflect.Descriptor instead.
+func (*RenewTokenRequest) Descriptor() ([]byte, []int) {
+	return file_chorale_v1_access_proto_rawDescGZIP(), []int{3}
+}
+
+func (x *RenewTokenRequest) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *RenewTokenRequest) GetGrace() *durationpb.Duration {
+	if x != nil {
+		return x.Grace
+	}
+	return nil
+}
+
+func (x *RenewTokenRequest) GetTtl() *durationpb.Duration {
+	if x != nil {
+		return x.Ttl
+	}
+	return nil
+}
+
 type TokenSecret struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The cluster can't show it again. Empty for a certificate or a group.
@@ -225,7 +288,7 @@ type TokenSecret struct {
 
 func (x *TokenSecret) Reset() {
 	*x = TokenSecret{}
-	mi := &file_chorale_v1_access_proto_msgTypes[3]
+	mi := &file_chorale_v1_access_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -237,7 +300,7 @@ func (x *TokenSecret) String() string {
 func (*TokenSecret) ProtoMessage() {}
 
 func (x *TokenSecret) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_v1_access_proto_msgTypes[3]
+	mi := &file_chorale_v1_access_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -250,7 +313,7 @@ func (x *TokenSecret) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TokenSecret.ProtoReflect.Descriptor instead.
 func (*TokenSecret) Descriptor() ([]byte, []int) {
-	return file_chorale_v1_access_proto_rawDescGZIP(), []int{3}
+	return file_chorale_v1_access_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *TokenSecret) GetSecret() string {
@@ -274,7 +337,7 @@ type IssueUserTokenRequest struct {
 
 func (x *IssueUserTokenRequest) Reset() {
 	*x = IssueUserTokenRequest{}
-	mi := &file_chorale_v1_access_proto_msgTypes[4]
+	mi := &file_chorale_v1_access_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -286,7 +349,7 @@ func (x *IssueUserTokenRequest) String() string {
 func (*IssueUserTokenRequest) ProtoMessage() {}
 
 func (x *IssueUserTokenRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_v1_access_proto_msgTypes[4]
+	mi := &file_chorale_v1_access_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -299,7 +362,7 @@ func (x *IssueUserTokenRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use IssueUserTokenRequest.ProtoReflect.Descriptor instead.
 func (*IssueUserTokenRequest) Descriptor() ([]byte, []int) {
-	return file_chorale_v1_access_proto_rawDescGZIP(), []int{4}
+	return file_chorale_v1_access_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *IssueUserTokenRequest) GetUser() string {
@@ -334,7 +397,7 @@ type UserToken struct {
 
 func (x *UserToken) Reset() {
 	*x = UserToken{}
-	mi := &file_chorale_v1_access_proto_msgTypes[5]
+	mi := &file_chorale_v1_access_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -346,7 +409,7 @@ func (x *UserToken) String() string {
 func (*UserToken) ProtoMessage() {}
 
 func (x *UserToken) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_v1_access_proto_msgTypes[5]
+	mi := &file_chorale_v1_access_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -359,7 +422,7 @@ func (x *UserToken) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UserToken.ProtoReflect.Descriptor instead.
 func (*UserToken) Descriptor() ([]byte, []int) {
-	return file_chorale_v1_access_proto_rawDescGZIP(), []int{5}
+	return file_chorale_v1_access_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *UserToken) GetToken() string {
@@ -385,7 +448,7 @@ type TokenName struct {
 
 func (x *TokenName) Reset() {
 	*x = TokenName{}
-	mi := &file_chorale_v1_access_proto_msgTypes[6]
+	mi := &file_chorale_v1_access_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -397,7 +460,7 @@ func (x *TokenName) String() string {
 func (*TokenName) ProtoMessage() {}
 
 func (x *TokenName) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_v1_access_proto_msgTypes[6]
+	mi := &file_chorale_v1_access_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -410,7 +473,7 @@ func (x *TokenName) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TokenName.ProtoReflect.Descriptor instead.
 func (*TokenName) Descriptor() ([]byte, []int) {
-	return file_chorale_v1_access_proto_rawDescGZIP(), []int{6}
+	return file_chorale_v1_access_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *TokenName) GetName() string {
@@ -430,7 +493,7 @@ type RevokeTokenResponse struct {
 
 func (x *RevokeTokenResponse) Reset() {
 	*x = RevokeTokenResponse{}
-	mi := &file_chorale_v1_access_proto_msgTypes[7]
+	mi := &file_chorale_v1_access_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -442,7 +505,7 @@ func (x *RevokeTokenResponse) String() string {
 func (*RevokeTokenResponse) ProtoMessage() {}
 
 func (x *RevokeTokenResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_v1_access_proto_msgTypes[7]
+	mi := &file_chorale_v1_access_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -455,7 +518,7 @@ func (x *RevokeTokenResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokeTokenResponse.ProtoReflect.Descriptor instead.
 func (*RevokeTokenResponse) Descriptor() ([]byte, []int) {
-	return file_chorale_v1_access_proto_rawDescGZIP(), []int{7}
+	return file_chorale_v1_access_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *RevokeTokenResponse) GetRevoked() []string {
@@ -473,7 +536,7 @@ type ListTokensRequest struct {
 
 func (x *ListTokensRequest) Reset() {
 	*x = ListTokensRequest{}
-	mi := &file_chorale_v1_access_proto_msgTypes[8]
+	mi := &file_chorale_v1_access_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -485,7 +548,7 @@ func (x *ListTokensRequest) String() string {
 func (*ListTokensRequest) ProtoMessage() {}
 
 func (x *ListTokensRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_v1_access_proto_msgTypes[8]
+	mi := &file_chorale_v1_access_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -498,7 +561,7 @@ func (x *ListTokensRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListTokensRequest.ProtoReflect.Descriptor instead.
 func (*ListTokensRequest) Descriptor() ([]byte, []int) {
-	return file_chorale_v1_access_proto_rawDescGZIP(), []int{8}
+	return file_chorale_v1_access_proto_rawDescGZIP(), []int{9}
 }
 
 type ListTokensResponse struct {
@@ -510,7 +573,7 @@ type ListTokensResponse struct {
 
 func (x *ListTokensResponse) Reset() {
 	*x = ListTokensResponse{}
-	mi := &file_chorale_v1_access_proto_msgTypes[9]
+	mi := &file_chorale_v1_access_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -522,7 +585,7 @@ func (x *ListTokensResponse) String() string {
 func (*ListTokensResponse) ProtoMessage() {}
 
 func (x *ListTokensResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_v1_access_proto_msgTypes[9]
+	mi := &file_chorale_v1_access_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -535,7 +598,7 @@ func (x *ListTokensResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListTokensResponse.ProtoReflect.Descriptor instead.
 func (*ListTokensResponse) Descriptor() ([]byte, []int) {
-	return file_chorale_v1_access_proto_rawDescGZIP(), []int{9}
+	return file_chorale_v1_access_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *ListTokensResponse) GetTokens() []*Token {
@@ -562,14 +625,16 @@ type Token struct {
 	// all the caller's groups, as in a+b. Experimental.
 	Subject string `protobuf:"bytes,8,opt,name=subject,proto3" json:"subject,omitempty"`
 	// A readable name for `subject`, such as an email address. Experimental.
-	Person        string `protobuf:"bytes,9,opt,name=person,proto3" json:"person,omitempty"`
+	Person string `protobuf:"bytes,9,opt,name=person,proto3" json:"person,omitempty"`
+	// When the last of the old secrets stops working. Unset if the last rotation had no grace period.
+	GraceEndTime  *timestamppb.Timestamp `protobuf:"bytes,10,opt,name=grace_end_time,json=graceEndTime,proto3" json:"grace_end_time,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Token) Reset() {
 	*x = Token{}
-	mi := &file_chorale_v1_access_proto_msgTypes[10]
+	mi := &file_chorale_v1_access_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -581,7 +646,7 @@ func (x *Token) String() string {
 func (*Token) ProtoMessage() {}
 
 func (x *Token) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_v1_access_proto_msgTypes[10]
+	mi := &file_chorale_v1_access_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -594,7 +659,7 @@ func (x *Token) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Token.ProtoReflect.Descriptor instead.
 func (*Token) Descriptor() ([]byte, []int) {
-	return file_chorale_v1_access_proto_rawDescGZIP(), []int{10}
+	return file_chorale_v1_access_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *Token) GetName() string {
@@ -660,6 +725,13 @@ func (x *Token) GetPerson() string {
 	return ""
 }
 
+func (x *Token) GetGraceEndTime() *timestamppb.Timestamp {
+	if x != nil {
+		return x.GraceEndTime
+	}
+	return nil
+}
+
 // Quota limits a token with its descendants, or a subtree. 0 means no limit. `topics` and `stored_bytes` apply to
 // the cluster, and the other limits to each node.
 type Quota struct {
@@ -689,7 +761,7 @@ type Quota struct {
 
 func (x *Quota) Reset() {
 	*x = Quota{}
-	mi := &file_chorale_v1_access_proto_msgTypes[11]
+	mi := &file_chorale_v1_access_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -701,7 +773,7 @@ func (x *Quota) String() string {
 func (*Quota) ProtoMessage() {}
 
 func (x *Quota) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_v1_access_proto_msgTypes[11]
+	mi := &file_chorale_v1_access_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -714,7 +786,7 @@ func (x *Quota) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Quota.ProtoReflect.Descriptor instead.
 func (*Quota) Descriptor() ([]byte, []int) {
-	return file_chorale_v1_access_proto_rawDescGZIP(), []int{11}
+	return file_chorale_v1_access_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *Quota) GetToken() string {
@@ -804,7 +876,7 @@ type SetQuotaResponse struct {
 
 func (x *SetQuotaResponse) Reset() {
 	*x = SetQuotaResponse{}
-	mi := &file_chorale_v1_access_proto_msgTypes[12]
+	mi := &file_chorale_v1_access_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -816,7 +888,7 @@ func (x *SetQuotaResponse) String() string {
 func (*SetQuotaResponse) ProtoMessage() {}
 
 func (x *SetQuotaResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_v1_access_proto_msgTypes[12]
+	mi := &file_chorale_v1_access_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -829,7 +901,7 @@ func (x *SetQuotaResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetQuotaResponse.ProtoReflect.Descriptor instead.
 func (*SetQuotaResponse) Descriptor() ([]byte, []int) {
-	return file_chorale_v1_access_proto_rawDescGZIP(), []int{12}
+	return file_chorale_v1_access_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *SetQuotaResponse) GetWarning() string {
@@ -847,7 +919,7 @@ type ListQuotasRequest struct {
 
 func (x *ListQuotasRequest) Reset() {
 	*x = ListQuotasRequest{}
-	mi := &file_chorale_v1_access_proto_msgTypes[13]
+	mi := &file_chorale_v1_access_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -859,7 +931,7 @@ func (x *ListQuotasRequest) String() string {
 func (*ListQuotasRequest) ProtoMessage() {}
 
 func (x *ListQuotasRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_v1_access_proto_msgTypes[13]
+	mi := &file_chorale_v1_access_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -872,7 +944,7 @@ func (x *ListQuotasRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListQuotasRequest.ProtoReflect.Descriptor instead.
 func (*ListQuotasRequest) Descriptor() ([]byte, []int) {
-	return file_chorale_v1_access_proto_rawDescGZIP(), []int{13}
+	return file_chorale_v1_access_proto_rawDescGZIP(), []int{14}
 }
 
 type ListQuotasResponse struct {
@@ -884,7 +956,7 @@ type ListQuotasResponse struct {
 
 func (x *ListQuotasResponse) Reset() {
 	*x = ListQuotasResponse{}
-	mi := &file_chorale_v1_access_proto_msgTypes[14]
+	mi := &file_chorale_v1_access_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -896,7 +968,7 @@ func (x *ListQuotasResponse) String() string {
 func (*ListQuotasResponse) ProtoMessage() {}
 
 func (x *ListQuotasResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_v1_access_proto_msgTypes[14]
+	mi := &file_chorale_v1_access_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -909,7 +981,7 @@ func (x *ListQuotasResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListQuotasResponse.ProtoReflect.Descriptor instead.
 func (*ListQuotasResponse) Descriptor() ([]byte, []int) {
-	return file_chorale_v1_access_proto_rawDescGZIP(), []int{14}
+	return file_chorale_v1_access_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *ListQuotasResponse) GetQuotas() []*Quota {
@@ -936,7 +1008,11 @@ const file_chorale_v1_access_proto_rawDesc = "" +
 	"\x06rights\x18\x02 \x01(\v2\x12.chorale.v1.RightsR\x06rights\x12+\n" +
 	"\x03ttl\x18\x03 \x01(\v2\x19.google.protobuf.DurationR\x03ttl\x12 \n" +
 	"\vcertificate\x18\x04 \x01(\bR\vcertificate\x12\x14\n" +
-	"\x05group\x18\x05 \x01(\tR\x05group\"%\n" +
+	"\x05group\x18\x05 \x01(\tR\x05group\"\x85\x01\n" +
+	"\x11RenewTokenRequest\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12/\n" +
+	"\x05grace\x18\x02 \x01(\v2\x19.google.protobuf.DurationR\x05grace\x12+\n" +
+	"\x03ttl\x18\x03 \x01(\v2\x19.google.protobuf.DurationR\x03ttl\"%\n" +
 	"\vTokenSecret\x12\x16\n" +
 	"\x06secret\x18\x01 \x01(\tR\x06secret\"v\n" +
 	"\x15IssueUserTokenRequest\x12\x12\n" +
@@ -953,7 +1029,7 @@ const file_chorale_v1_access_proto_rawDesc = "" +
 	"\arevoked\x18\x01 \x03(\tR\arevoked\"\x13\n" +
 	"\x11ListTokensRequest\"?\n" +
 	"\x12ListTokensResponse\x12)\n" +
-	"\x06tokens\x18\x01 \x03(\v2\x11.chorale.v1.TokenR\x06tokens\"\x96\x02\n" +
+	"\x06tokens\x18\x01 \x03(\v2\x11.chorale.v1.TokenR\x06tokens\"\xd8\x02\n" +
 	"\x05Token\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x16\n" +
 	"\x06parent\x18\x02 \x01(\tR\x06parent\x12*\n" +
@@ -964,7 +1040,9 @@ const file_chorale_v1_access_proto_rawDesc = "" +
 	"\x02id\x18\x06 \x01(\x04R\x02id\x12\x14\n" +
 	"\x05group\x18\a \x01(\tR\x05group\x12\x18\n" +
 	"\asubject\x18\b \x01(\tR\asubject\x12\x16\n" +
-	"\x06person\x18\t \x01(\tR\x06person\"\x83\x03\n" +
+	"\x06person\x18\t \x01(\tR\x06person\x12@\n" +
+	"\x0egrace_end_time\x18\n" +
+	" \x01(\v2\x1a.google.protobuf.TimestampR\fgraceEndTime\"\x83\x03\n" +
 	"\x05Quota\x12\x14\n" +
 	"\x05token\x18\x01 \x01(\tR\x05token\x12\x18\n" +
 	"\asubtree\x18\x02 \x01(\tR\asubtree\x12.\n" +
@@ -1001,40 +1079,44 @@ func file_chorale_v1_access_proto_rawDescGZIP() []byte {
 	return file_chorale_v1_access_proto_rawDescData
 }
 
-var file_chorale_v1_access_proto_msgTypes = make([]protoimpl.MessageInfo, 15)
+var file_chorale_v1_access_proto_msgTypes = make([]protoimpl.MessageInfo, 16)
 var file_chorale_v1_access_proto_goTypes = []any{
 	(*GetCallerRequest)(nil),      // 0: chorale.v1.GetCallerRequest
 	(*Rights)(nil),                // 1: chorale.v1.Rights
 	(*CreateTokenRequest)(nil),    // 2: chorale.v1.CreateTokenRequest
-	(*TokenSecret)(nil),           // 3: chorale.v1.TokenSecret
-	(*IssueUserTokenRequest)(nil), // 4: chorale.v1.IssueUserTokenRequest
-	(*UserToken)(nil),             // 5: chorale.v1.UserToken
-	(*TokenName)(nil),             // 6: chorale.v1.TokenName
-	(*RevokeTokenResponse)(nil),   // 7: chorale.v1.RevokeTokenResponse
-	(*ListTokensRequest)(nil),     // 8: chorale.v1.ListTokensRequest
-	(*ListTokensResponse)(nil),    // 9: chorale.v1.ListTokensResponse
-	(*Token)(nil),                 // 10: chorale.v1.Token
-	(*Quota)(nil),                 // 11: chorale.v1.Quota
-	(*SetQuotaResponse)(nil),      // 12: chorale.v1.SetQuotaResponse
-	(*ListQuotasRequest)(nil),     // 13: chorale.v1.ListQuotasRequest
-	(*ListQuotasResponse)(nil),    // 14: chorale.v1.ListQuotasResponse
-	(*durationpb.Duration)(nil),   // 15: google.protobuf.Duration
-	(*timestamppb.Timestamp)(nil), // 16: google.protobuf.Timestamp
+	(*RenewTokenRequest)(nil),     // 3: chorale.v1.RenewTokenRequest
+	(*TokenSecret)(nil),           // 4: chorale.v1.TokenSecret
+	(*IssueUserTokenRequest)(nil), // 5: chorale.v1.IssueUserTokenRequest
+	(*UserToken)(nil),             // 6: chorale.v1.UserToken
+	(*TokenName)(nil),             // 7: chorale.v1.TokenName
+	(*RevokeTokenResponse)(nil),   // 8: chorale.v1.RevokeTokenResponse
+	(*ListTokensRequest)(nil),     // 9: chorale.v1.ListTokensRequest
+	(*ListTokensResponse)(nil),    // 10: chorale.v1.ListTokensResponse
+	(*Token)(nil),                 // 11: chorale.v1.Token
+	(*Quota)(nil),                 // 12: chorale.v1.Quota
+	(*SetQuotaResponse)(nil),      // 13: chorale.v1.SetQuotaResponse
+	(*ListQuotasRequest)(nil),     // 14: chorale.v1.ListQuotasRequest
+	(*ListQuotasResponse)(nil),    // 15: chorale.v1.ListQuotasResponse
+	(*durationpb.Duration)(nil),   // 16: google.protobuf.Duration
+	(*timestamppb.Timestamp)(nil), // 17: google.protobuf.Timestamp
 }
 var file_chorale_v1_access_proto_depIdxs = []int32{
 	1,  // 0: chorale.v1.CreateTokenRequest.rights:type_name -> chorale.v1.Rights
-	15, // 1: chorale.v1.CreateTokenRequest.ttl:type_name -> google.protobuf.Duration
-	15, // 2: chorale.v1.IssueUserTokenRequest.ttl:type_name -> google.protobuf.Duration
-	16, // 3: chorale.v1.UserToken.expire_time:type_name -> google.protobuf.Timestamp
-	10, // 4: chorale.v1.ListTokensResponse.tokens:type_name -> chorale.v1.Token
-	1,  // 5: chorale.v1.Token.rights:type_name -> chorale.v1.Rights
-	16, // 6: chorale.v1.Token.expire_time:type_name -> google.protobuf.Timestamp
-	11, // 7: chorale.v1.ListQuotasResponse.quotas:type_name -> chorale.v1.Quota
-	8,  // [8:8] is the sub-list for method output_type
-	8,  // [8:8] is the sub-list for method input_type
-	8,  // [8:8] is the sub-list for extension type_name
-	8,  // [8:8] is the sub-list for extension extendee
-	0,  // [0:8] is the sub-list for field type_name
+	16, // 1: chorale.v1.CreateTokenRequest.ttl:type_name -> google.protobuf.Duration
+	16, // 2: chorale.v1.RenewTokenRequest.grace:type_name -> google.protobuf.Duration
+	16, // 3: chorale.v1.RenewTokenRequest.ttl:type_name -> google.protobuf.Duration
+	16, // 4: chorale.v1.IssueUserTokenRequest.ttl:type_name -> google.protobuf.Duration
+	17, // 5: chorale.v1.UserToken.expire_time:type_name -> google.protobuf.Timestamp
+	11, // 6: chorale.v1.ListTokensResponse.tokens:type_name -> chorale.v1.Token
+	1,  // 7: chorale.v1.Token.rights:type_name -> chorale.v1.Rights
+	17, // 8: chorale.v1.Token.expire_time:type_name -> google.protobuf.Timestamp
+	17, // 9: chorale.v1.Token.grace_end_time:type_name -> google.protobuf.Timestamp
+	12, // 10: chorale.v1.ListQuotasResponse.quotas:type_name -> chorale.v1.Quota
+	11, // [11:11] is the sub-list for method output_type
+	11, // [11:11] is the sub-list for method input_type
+	11, // [11:11] is the sub-list for extension type_name
+	11, // [11:11] is the sub-list for extension extendee
+	0,  // [0:11] is the sub-list for field type_name
 }
 
 func init() { file_chorale_v1_access_proto_init() }
@@ -1042,14 +1124,14 @@ func file_chorale_v1_access_proto_init() {
 	if File_chorale_v1_access_proto != nil {
 		return
 	}
-	file_chorale_v1_access_proto_msgTypes[12].OneofWrappers = []any{}
+	file_chorale_v1_access_proto_msgTypes[13].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_chorale_v1_access_proto_rawDesc), len(file_chorale_v1_access_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   15,
+			NumMessages:   16,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

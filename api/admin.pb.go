@@ -127,7 +127,7 @@ const file_chorale_v1_admin_proto_rawDesc = "" +
 	"\x10record_publisher\x18\x1f \x01(\bH\x00R\x0frecordPublisher\x88\x01\x01\x128\n" +
 	"\n" +
 	"erase_wait\x18  \x01(\v2\x19.google.protobuf.DurationR\teraseWaitB\x13\n" +
-	"\x11_record_publisher2\xf2\x15\n" +
+	"\x11_record_publisher2\xb8\x16\n" +
 	"\x05Admin\x12Q\n" +
 	"\fGetRetention\x12\x1f.chorale.v1.GetRetentionRequest\x1a .chorale.v1.GetRetentionResponse\x12]\n" +
 	"\x10PreviewRetention\x12#.chorale.v1.PreviewRetentionRequest\x1a$.chorale.v1.PreviewRetentionResponse\x12Q\n" +
@@ -140,7 +140,9 @@ const file_chorale_v1_admin_proto_rawDesc = "" +
 	"\x0ePreviewRemoval\x12!.chorale.v1.PreviewRemovalRequest\x1a\".chorale.v1.PreviewRemovalResponse\x12<\n" +
 	"\tGetCaller\x12\x1c.chorale.v1.GetCallerRequest\x1a\x11.chorale.v1.Token\x12F\n" +
 	"\vCreateToken\x12\x1e.chorale.v1.CreateTokenRequest\x1a\x17.chorale.v1.TokenSecret\x12=\n" +
-	"\vRotateToken\x12\x15.chorale.v1.TokenName\x1a\x17.chorale.v1.TokenSecret\x12E\n" +
+	"\vRotateToken\x12\x15.chorale.v1.TokenName\x1a\x17.chorale.v1.TokenSecret\x12D\n" +
+	"\n" +
+	"RenewToken\x12\x1d.chorale.v1.RenewTokenRequest\x1a\x17.chorale.v1.TokenSecret\x12E\n" +
 	"\vRevokeToken\x12\x15.chorale.v1.TokenName\x1a\x1f.chorale.v1.RevokeTokenResponse\x12K\n" +
 	"\n" +
 	"ListTokens\x12\x1d.chorale.v1.ListTokensRequest\x1a\x1e.chorale.v1.ListTokensResponse\x12J\n" +
@@ -199,61 +201,62 @@ var file_chorale_v1_admin_proto_goTypes = []any{
 	(*GetCallerRequest)(nil),             // 11: chorale.v1.GetCallerRequest
 	(*CreateTokenRequest)(nil),           // 12: chorale.v1.CreateTokenRequest
 	(*TokenName)(nil),                    // 13: chorale.v1.TokenName
-	(*ListTokensRequest)(nil),            // 14: chorale.v1.ListTokensRequest
-	(*IssueUserTokenRequest)(nil),        // 15: chorale.v1.IssueUserTokenRequest
-	(*Quota)(nil),                        // 16: chorale.v1.Quota
-	(*ListQuotasRequest)(nil),            // 17: chorale.v1.ListQuotasRequest
-	(*RevokeCertificatesRequest)(nil),    // 18: chorale.v1.RevokeCertificatesRequest
-	(*ReinstateCertificateRequest)(nil),  // 19: chorale.v1.ReinstateCertificateRequest
-	(*ListCertificatesRequest)(nil),      // 20: chorale.v1.ListCertificatesRequest
-	(*InitRequest)(nil),                  // 21: chorale.v1.InitRequest
-	(*ListMembersRequest)(nil),           // 22: chorale.v1.ListMembersRequest
-	(*ChangeMemberRequest)(nil),          // 23: chorale.v1.ChangeMemberRequest
-	(*DrainRequest)(nil),                 // 24: chorale.v1.DrainRequest
-	(*TransferLeadershipRequest)(nil),    // 25: chorale.v1.TransferLeadershipRequest
-	(*VerifyFilesRequest)(nil),           // 26: chorale.v1.VerifyFilesRequest
-	(*CheckObjectsRequest)(nil),          // 27: chorale.v1.CheckObjectsRequest
-	(*ReadStateRequest)(nil),             // 28: chorale.v1.ReadStateRequest
-	(*FetchFileRequest)(nil),             // 29: chorale.v1.FetchFileRequest
-	(*GetOverviewRequest)(nil),           // 30: chorale.v1.GetOverviewRequest
-	(*ListSubscriptionsRequest)(nil),     // 31: chorale.v1.ListSubscriptionsRequest
-	(*ListTenantsRequest)(nil),           // 32: chorale.v1.ListTenantsRequest
-	(*BrowseTopicsRequest)(nil),          // 33: chorale.v1.BrowseTopicsRequest
-	(*GetLayoutRequest)(nil),             // 34: chorale.v1.GetLayoutRequest
-	(*GetRetentionResponse)(nil),         // 35: chorale.v1.GetRetentionResponse
-	(*PreviewRetentionResponse)(nil),     // 36: chorale.v1.PreviewRetentionResponse
-	(*SetRetentionResponse)(nil),         // 37: chorale.v1.SetRetentionResponse
-	(*PreviewDeletionResponse)(nil),      // 38: chorale.v1.PreviewDeletionResponse
-	(*DeleteResponse)(nil),               // 39: chorale.v1.DeleteResponse
-	(*ListErasuresResponse)(nil),         // 40: chorale.v1.ListErasuresResponse
-	(*BeginErasuresResponse)(nil),        // 41: chorale.v1.BeginErasuresResponse
-	(*RecordBackupResponse)(nil),         // 42: chorale.v1.RecordBackupResponse
-	(*PreviewRemovalResponse)(nil),       // 43: chorale.v1.PreviewRemovalResponse
-	(*Token)(nil),                        // 44: chorale.v1.Token
-	(*TokenSecret)(nil),                  // 45: chorale.v1.TokenSecret
-	(*RevokeTokenResponse)(nil),          // 46: chorale.v1.RevokeTokenResponse
-	(*ListTokensResponse)(nil),           // 47: chorale.v1.ListTokensResponse
-	(*UserToken)(nil),                    // 48: chorale.v1.UserToken
-	(*SetQuotaResponse)(nil),             // 49: chorale.v1.SetQuotaResponse
-	(*ListQuotasResponse)(nil),           // 50: chorale.v1.ListQuotasResponse
-	(*RevokeCertificatesResponse)(nil),   // 51: chorale.v1.RevokeCertificatesResponse
-	(*ReinstateCertificateResponse)(nil), // 52: chorale.v1.ReinstateCertificateResponse
-	(*ListCertificatesResponse)(nil),     // 53: chorale.v1.ListCertificatesResponse
-	(*InitResponse)(nil),                 // 54: chorale.v1.InitResponse
-	(*ListMembersResponse)(nil),          // 55: chorale.v1.ListMembersResponse
-	(*ChangeMemberResponse)(nil),         // 56: chorale.v1.ChangeMemberResponse
-	(*DrainResponse)(nil),                // 57: chorale.v1.DrainResponse
-	(*TransferLeadershipResponse)(nil),   // 58: chorale.v1.TransferLeadershipResponse
-	(*ClusterSettings)(nil),              // 59: chorale.v1.ClusterSettings
-	(*VerifyFilesResponse)(nil),          // 60: chorale.v1.VerifyFilesResponse
-	(*CheckObjectsResponse)(nil),         // 61: chorale.v1.CheckObjectsResponse
-	(*ReadStateResponse)(nil),            // 62: chorale.v1.ReadStateResponse
-	(*FetchFileResponse)(nil),            // 63: chorale.v1.FetchFileResponse
-	(*Overview)(nil),                     // 64: chorale.v1.Overview
-	(*ListSubscriptionsResponse)(nil),    // 65: chorale.v1.ListSubscriptionsResponse
-	(*ListTenantsResponse)(nil),          // 66: chorale.v1.ListTenantsResponse
-	(*BrowseTopicsResponse)(nil),         // 67: chorale.v1.BrowseTopicsResponse
-	(*Layout)(nil),                       // 68: chorale.v1.Layout
+	(*RenewTokenRequest)(nil),            // 14: chorale.v1.RenewTokenRequest
+	(*ListTokensRequest)(nil),            // 15: chorale.v1.ListTokensRequest
+	(*IssueUserTokenRequest)(nil),        // 16: chorale.v1.IssueUserTokenRequest
+	(*Quota)(nil),                        // 17: chorale.v1.Quota
+	(*ListQuotasRequest)(nil),            // 18: chorale.v1.ListQuotasRequest
+	(*RevokeCertificatesRequest)(nil),    // 19: chorale.v1.RevokeCertificatesRequest
+	(*ReinstateCertificateRequest)(nil),  // 20: chorale.v1.ReinstateCertificateRequest
+	(*ListCertificatesRequest)(nil),      // 21: chorale.v1.ListCertificatesRequest
+	(*InitRequest)(nil),                  // 22: chorale.v1.InitRequest
+	(*ListMembersRequest)(nil),           // 23: chorale.v1.ListMembersRequest
+	(*ChangeMemberRequest)(nil),          // 24: chorale.v1.ChangeMemberRequest
+	(*DrainRequest)(nil),                 // 25: chorale.v1.DrainRequest
+	(*TransferLeadershipRequest)(nil),    // 26: chorale.v1.TransferLeadershipRequest
+	(*VerifyFilesRequest)(nil),           // 27: chorale.v1.VerifyFilesRequest
+	(*CheckObjectsRequest)(nil),          // 28: chorale.v1.CheckObjectsRequest
+	(*ReadStateRequest)(nil),             // 29: chorale.v1.ReadStateRequest
+	(*FetchFileRequest)(nil),             // 30: chorale.v1.FetchFileRequest
+	(*GetOverviewRequest)(nil),           // 31: chorale.v1.GetOverviewRequest
+	(*ListSubscriptionsRequest)(nil),     // 32: chorale.v1.ListSubscriptionsRequest
+	(*ListTenantsRequest)(nil),           // 33: chorale.v1.ListTenantsRequest
+	(*BrowseTopicsRequest)(nil),          // 34: chorale.v1.BrowseTopicsRequest
+	(*GetLayoutRequest)(nil),             // 35: chorale.v1.GetLayoutRequest
+	(*GetRetentionResponse)(nil),         // 36: chorale.v1.GetRetentionResponse
+	(*PreviewRetentionResponse)(nil),     // 37: chorale.v1.PreviewRetentionResponse
+	(*SetRetentionResponse)(nil),         // 38: chorale.v1.SetRetentionResponse
+	(*PreviewDeletionResponse)(nil),      // 39: chorale.v1.PreviewDeletionResponse
+	(*DeleteResponse)(nil),               // 40: chorale.v1.DeleteResponse
+	(*ListErasuresResponse)(nil),         // 41: chorale.v1.ListErasuresResponse
+	(*BeginErasuresResponse)(nil),        // 42: chorale.v1.BeginErasuresResponse
+	(*RecordBackupResponse)(nil),         // 43: chorale.v1.RecordBackupResponse
+	(*PreviewRemovalResponse)(nil),       // 44: chorale.v1.PreviewRemovalResponse
+	(*Token)(nil),                        // 45: chorale.v1.Token
+	(*TokenSecret)(nil),                  // 46: chorale.v1.TokenSecret
+	(*RevokeTokenResponse)(nil),          // 47: chorale.v1.RevokeTokenResponse
+	(*ListTokensResponse)(nil),           // 48: chorale.v1.ListTokensResponse
+	(*UserToken)(nil),                    // 49: chorale.v1.UserToken
+	(*SetQuotaResponse)(nil),             // 50: chorale.v1.SetQuotaResponse
+	(*ListQuotasResponse)(nil),           // 51: chorale.v1.ListQuotasResponse
+	(*RevokeCertificatesResponse)(nil),   // 52: chorale.v1.RevokeCertificatesResponse
+	(*ReinstateCertificateResponse)(nil), // 53: chorale.v1.ReinstateCertificateResponse
+	(*ListCertificatesResponse)(nil),     // 54: chorale.v1.ListCertificatesResponse
+	(*InitResponse)(nil),                 // 55: chorale.v1.InitResponse
+	(*ListMembersResponse)(nil),          // 56: chorale.v1.ListMembersResponse
+	(*ChangeMemberResponse)(nil),         // 57: chorale.v1.ChangeMemberResponse
+	(*DrainResponse)(nil),                // 58: chorale.v1.DrainResponse
+	(*TransferLeadershipResponse)(nil),   // 59: chorale.v1.TransferLeadershipResponse
+	(*ClusterSettings)(nil),              // 60: chorale.v1.ClusterSettings
+	(*VerifyFilesResponse)(nil),          // 61: chorale.v1.VerifyFilesResponse
+	(*CheckObjectsResponse)(nil),         // 62: chorale.v1.CheckObjectsResponse
+	(*ReadStateResponse)(nil),            // 63: chorale.v1.ReadStateResponse
+	(*FetchFileResponse)(nil),            // 64: chorale.v1.FetchFileResponse
+	(*Overview)(nil),                     // 65: chorale.v1.Overview
+	(*ListSubscriptionsResponse)(nil),    // 66: chorale.v1.ListSubscriptionsResponse
+	(*ListTenantsResponse)(nil),          // 67: chorale.v1.ListTenantsResponse
+	(*BrowseTopicsResponse)(nil),         // 68: chorale.v1.BrowseTopicsResponse
+	(*Layout)(nil),                       // 69: chorale.v1.Layout
 }
 var file_chorale_v1_admin_proto_depIdxs = []int32{
 	1,  // 0: chorale.v1.ChangeSettingsRequest.erase_interval:type_name -> google.protobuf.Duration
@@ -270,66 +273,68 @@ var file_chorale_v1_admin_proto_depIdxs = []int32{
 	11, // 11: chorale.v1.Admin.GetCaller:input_type -> chorale.v1.GetCallerRequest
 	12, // 12: chorale.v1.Admin.CreateToken:input_type -> chorale.v1.CreateTokenRequest
 	13, // 13: chorale.v1.Admin.RotateToken:input_type -> chorale.v1.TokenName
-	13, // 14: chorale.v1.Admin.RevokeToken:input_type -> chorale.v1.TokenName
-	14, // 15: chorale.v1.Admin.ListTokens:input_type -> chorale.v1.ListTokensRequest
-	15, // 16: chorale.v1.Admin.IssueUserToken:input_type -> chorale.v1.IssueUserTokenRequest
-	16, // 17: chorale.v1.Admin.SetQuota:input_type -> chorale.v1.Quota
-	17, // 18: chorale.v1.Admin.ListQuotas:input_type -> chorale.v1.ListQuotasRequest
-	18, // 19: chorale.v1.Admin.RevokeCertificates:input_type -> chorale.v1.RevokeCertificatesRequest
-	19, // 20: chorale.v1.Admin.ReinstateCertificate:input_type -> chorale.v1.ReinstateCertificateRequest
-	20, // 21: chorale.v1.Admin.ListCertificates:input_type -> chorale.v1.ListCertificatesRequest
-	21, // 22: chorale.v1.Admin.Init:input_type -> chorale.v1.InitRequest
-	22, // 23: chorale.v1.Admin.ListMembers:input_type -> chorale.v1.ListMembersRequest
-	23, // 24: chorale.v1.Admin.ChangeMember:input_type -> chorale.v1.ChangeMemberRequest
-	24, // 25: chorale.v1.Admin.Drain:input_type -> chorale.v1.DrainRequest
-	25, // 26: chorale.v1.Admin.TransferLeadership:input_type -> chorale.v1.TransferLeadershipRequest
-	0,  // 27: chorale.v1.Admin.ChangeSettings:input_type -> chorale.v1.ChangeSettingsRequest
-	26, // 28: chorale.v1.Admin.VerifyFiles:input_type -> chorale.v1.VerifyFilesRequest
-	27, // 29: chorale.v1.Admin.CheckObjects:input_type -> chorale.v1.CheckObjectsRequest
-	28, // 30: chorale.v1.Admin.ReadState:input_type -> chorale.v1.ReadStateRequest
-	29, // 31: chorale.v1.Admin.ReadFile:input_type -> chorale.v1.FetchFileRequest
-	30, // 32: chorale.v1.Admin.GetOverview:input_type -> chorale.v1.GetOverviewRequest
-	31, // 33: chorale.v1.Admin.ListSubscriptions:input_type -> chorale.v1.ListSubscriptionsRequest
-	32, // 34: chorale.v1.Admin.ListTenants:input_type -> chorale.v1.ListTenantsRequest
-	33, // 35: chorale.v1.Admin.BrowseTopics:input_type -> chorale.v1.BrowseTopicsRequest
-	34, // 36: chorale.v1.Admin.GetLayout:input_type -> chorale.v1.GetLayoutRequest
-	35, // 37: chorale.v1.Admin.GetRetention:output_type -> chorale.v1.GetRetentionResponse
-	36, // 38: chorale.v1.Admin.PreviewRetention:output_type -> chorale.v1.PreviewRetentionResponse
-	37, // 39: chorale.v1.Admin.SetRetention:output_type -> chorale.v1.SetRetentionResponse
-	38, // 40: chorale.v1.Admin.PreviewDeletion:output_type -> chorale.v1.PreviewDeletionResponse
-	39, // 41: chorale.v1.Admin.Delete:output_type -> chorale.v1.DeleteResponse
-	40, // 42: chorale.v1.Admin.ListErasures:output_type -> chorale.v1.ListErasuresResponse
-	41, // 43: chorale.v1.Admin.BeginErasures:output_type -> chorale.v1.BeginErasuresResponse
-	42, // 44: chorale.v1.Admin.RecordBackup:output_type -> chorale.v1.RecordBackupResponse
-	43, // 45: chorale.v1.Admin.PreviewRemoval:output_type -> chorale.v1.PreviewRemovalResponse
-	44, // 46: chorale.v1.Admin.GetCaller:output_type -> chorale.v1.Token
-	45, // 47: chorale.v1.Admin.CreateToken:output_type -> chorale.v1.TokenSecret
-	45, // 48: chorale.v1.Admin.RotateToken:output_type -> chorale.v1.TokenSecret
-	46, // 49: chorale.v1.Admin.RevokeToken:output_type -> chorale.v1.RevokeTokenResponse
-	47, // 50: chorale.v1.Admin.ListTokens:output_type -> chorale.v1.ListTokensResponse
-	48, // 51: chorale.v1.Admin.IssueUserToken:output_type -> chorale.v1.UserToken
-	49, // 52: chorale.v1.Admin.SetQuota:output_type -> chorale.v1.SetQuotaResponse
-	50, // 53: chorale.v1.Admin.ListQuotas:output_type -> chorale.v1.ListQuotasResponse
-	51, // 54: chorale.v1.Admin.RevokeCertificates:output_type -> chorale.v1.RevokeCertificatesResponse
-	52, // 55: chorale.v1.Admin.ReinstateCertificate:output_type -> chorale.v1.ReinstateCertificateResponse
-	53, // 56: chorale.v1.Admin.ListCertificates:output_type -> chorale.v1.ListCertificatesResponse
-	54, // 57: chorale.v1.Admin.Init:output_type -> chorale.v1.InitResponse
-	55, // 58: chorale.v1.Admin.ListMembers:output_type -> chorale.v1.ListMembersResponse
-	56, // 59: chorale.v1.Admin.ChangeMember:output_type -> chorale.v1.ChangeMemberResponse
-	57, // 60: chorale.v1.Admin.Drain:output_type -> chorale.v1.DrainResponse
-	58, // 61: chorale.v1.Admin.TransferLeadership:output_type -> chorale.v1.TransferLeadershipResponse
-	59, // 62: chorale.v1.Admin.ChangeSettings:output_type -> chorale.v1.ClusterSettings
-	60, // 63: chorale.v1.Admin.VerifyFiles:output_type -> chorale.v1.VerifyFilesResponse
-	61, // 64: chorale.v1.Admin.CheckObjects:output_type -> chorale.v1.CheckObjectsResponse
-	62, // 65: chorale.v1.Admin.ReadState:output_type -> chorale.v1.ReadStateResponse
-	63, // 66: chorale.v1.Admin.ReadFile:output_type -> chorale.v1.FetchFileResponse
-	64, // 67: chorale.v1.Admin.GetOverview:output_type -> chorale.v1.Overview
-	65, // 68: chorale.v1.Admin.ListSubscriptions:output_type -> chorale.v1.ListSubscriptionsResponse
-	66, // 69: chorale.v1.Admin.ListTenants:output_type -> chorale.v1.ListTenantsResponse
-	67, // 70: chorale.v1.Admin.BrowseTopics:output_type -> chorale.v1.BrowseTopicsResponse
-	68, // 71: chorale.v1.Admin.GetLayout:output_type -> chorale.v1.Layout
-	37, // [37:72] is the sub-list for method output_type
-	2,  // [2:37] is the sub-list for method input_type
+	14, // 14: chorale.v1.Admin.RenewToken:input_type -> chorale.v1.RenewTokenRequest
+	13, // 15: chorale.v1.Admin.RevokeToken:input_type -> chorale.v1.TokenName
+	15, // 16: chorale.v1.Admin.ListTokens:input_type -> chorale.v1.ListTokensRequest
+	16, // 17: chorale.v1.Admin.IssueUserToken:input_type -> chorale.v1.IssueUserTokenRequest
+	17, // 18: chorale.v1.Admin.SetQuota:input_type -> chorale.v1.Quota
+	18, // 19: chorale.v1.Admin.ListQuotas:input_type -> chorale.v1.ListQuotasRequest
+	19, // 20: chorale.v1.Admin.RevokeCertificates:input_type -> chorale.v1.RevokeCertificatesRequest
+	20, // 21: chorale.v1.Admin.ReinstateCertificate:input_type -> chorale.v1.ReinstateCertificateRequest
+	21, // 22: chorale.v1.Admin.ListCertificates:input_type -> chorale.v1.ListCertificatesRequest
+	22, // 23: chorale.v1.Admin.Init:input_type -> chorale.v1.InitRequest
+	23, // 24: chorale.v1.Admin.ListMembers:input_type -> chorale.v1.ListMembersRequest
+	24, // 25: chorale.v1.Admin.ChangeMember:input_type -> chorale.v1.ChangeMemberRequest
+	25, // 26: chorale.v1.Admin.Drain:input_type -> chorale.v1.DrainRequest
+	26, // 27: chorale.v1.Admin.TransferLeadership:input_type -> chorale.v1.TransferLeadershipRequest
+	0,  // 28: chorale.v1.Admin.ChangeSettings:input_type -> chorale.v1.ChangeSettingsRequest
+	27, // 29: chorale.v1.Admin.VerifyFiles:input_type -> chorale.v1.VerifyFilesRequest
+	28, // 30: chorale.v1.Admin.CheckObjects:input_type -> chorale.v1.CheckObjectsRequest
+	29, // 31: chorale.v1.Admin.ReadState:input_type -> chorale.v1.ReadStateRequest
+	30, // 32: chorale.v1.Admin.ReadFile:input_type -> chorale.v1.FetchFileRequest
+	31, // 33: chorale.v1.Admin.GetOverview:input_type -> chorale.v1.GetOverviewRequest
+	32, // 34: chorale.v1.Admin.ListSubscriptions:input_type -> chorale.v1.ListSubscriptionsRequest
+	33, // 35: chorale.v1.Admin.ListTenants:input_type -> chorale.v1.ListTenantsRequest
+	34, // 36: chorale.v1.Admin.BrowseTopics:input_type -> chorale.v1.BrowseTopicsRequest
+	35, // 37: chorale.v1.Admin.GetLayout:input_type -> chorale.v1.GetLayoutRequest
+	36, // 38: chorale.v1.Admin.GetRetention:output_type -> chorale.v1.GetRetentionResponse
+	37, // 39: chorale.v1.Admin.PreviewRetention:output_type -> chorale.v1.PreviewRetentionResponse
+	38, // 40: chorale.v1.Admin.SetRetention:output_type -> chorale.v1.SetRetentionResponse
+	39, // 41: chorale.v1.Admin.PreviewDeletion:output_type -> chorale.v1.PreviewDeletionResponse
+	40, // 42: chorale.v1.Admin.Delete:output_type -> chorale.v1.DeleteResponse
+	41, // 43: chorale.v1.Admin.ListErasures:output_type -> chorale.v1.ListErasuresResponse
+	42, // 44: chorale.v1.Admin.BeginErasures:output_type -> chorale.v1.BeginErasuresResponse
+	43, // 45: chorale.v1.Admin.RecordBackup:output_type -> chorale.v1.RecordBackupResponse
+	44, // 46: chorale.v1.Admin.PreviewRemoval:output_type -> chorale.v1.PreviewRemovalResponse
+	45, // 47: chorale.v1.Admin.GetCaller:output_type -> chorale.v1.Token
+	46, // 48: chorale.v1.Admin.CreateToken:output_type -> chorale.v1.TokenSecret
+	46, // 49: chorale.v1.Admin.RotateToken:output_type -> chorale.v1.TokenSecret
+	46, // 50: chorale.v1.Admin.RenewToken:output_type -> chorale.v1.TokenSecret
+	47, // 51: chorale.v1.Admin.RevokeToken:output_type -> chorale.v1.RevokeTokenResponse
+	48, // 52: chorale.v1.Admin.ListTokens:output_type -> chorale.v1.ListTokensResponse
+	49, // 53: chorale.v1.Admin.IssueUserToken:output_type -> chorale.v1.UserToken
+	50, // 54: chorale.v1.Admin.SetQuota:output_type -> chorale.v1.SetQuotaResponse
+	51, // 55: chorale.v1.Admin.ListQuotas:output_type -> chorale.v1.ListQuotasResponse
+	52, // 56: chorale.v1.Admin.RevokeCertificates:output_type -> chorale.v1.RevokeCertificatesResponse
+	53, // 57: chorale.v1.Admin.ReinstateCertificate:output_type -> chorale.v1.ReinstateCertificateResponse
+	54, // 58: chorale.v1.Admin.ListCertificates:output_type -> chorale.v1.ListCertificatesResponse
+	55, // 59: chorale.v1.Admin.Init:output_type -> chorale.v1.InitResponse
+	56, // 60: chorale.v1.Admin.ListMembers:output_type -> chorale.v1.ListMembersResponse
+	57, // 61: chorale.v1.Admin.ChangeMember:output_type -> chorale.v1.ChangeMemberResponse
+	58, // 62: chorale.v1.Admin.Drain:output_type -> chorale.v1.DrainResponse
+	59, // 63: chorale.v1.Admin.TransferLeadership:output_type -> chorale.v1.TransferLeadershipResponse
+	60, // 64: chorale.v1.Admin.ChangeSettings:output_type -> chorale.v1.ClusterSettings
+	61, // 65: chorale.v1.Admin.VerifyFiles:output_type -> chorale.v1.VerifyFilesResponse
+	62, // 66: chorale.v1.Admin.CheckObjects:output_type -> chorale.v1.CheckObjectsResponse
+	63, // 67: chorale.v1.Admin.ReadState:output_type -> chorale.v1.ReadStateResponse
+	64, // 68: chorale.v1.Admin.ReadFile:output_type -> chorale.v1.FetchFileResponse
+	65, // 69: chorale.v1.Admin.GetOverview:output_type -> chorale.v1.Overview
+	66, // 70: chorale.v1.Admin.ListSubscriptions:output_type -> chorale.v1.ListSubscriptionsResponse
+	67, // 71: chorale.v1.Admin.ListTenants:output_type -> chorale.v1.ListTenantsResponse
+	68, // 72: chorale.v1.Admin.BrowseTopics:output_type -> chorale.v1.BrowseTopicsResponse
+	69, // 73: chorale.v1.Admin.GetLayout:output_type -> chorale.v1.Layout
+	38, // [38:74] is the sub-list for method output_type
+	2,  // [2:38] is the sub-list for method input_type
 	2,  // [2:2] is the sub-list for extension type_name
 	2,  // [2:2] is the sub-list for extension extendee
 	0,  // [0:2] is the sub-list for field type_name

@@ -33,6 +33,7 @@ const (
 	Admin_GetCaller_FullMethodName            = "/chorale.v1.Admin/GetCaller"
 	Admin_CreateToken_FullMethodName          = "/chorale.v1.Admin/CreateToken"
 	Admin_RotateToken_FullMethodName          = "/chorale.v1.Admin/RotateToken"
+	Admin_RenewToken_FullMethodName           = "/chorale.v1.Admin/RenewToken"
 	Admin_RevokeToken_FullMethodName          = "/chorale.v1.Admin/RevokeToken"
 	Admin_ListTokens_FullMethodName           = "/chorale.v1.Admin/ListTokens"
 	Admin_IssueUserToken_FullMethodName       = "/chorale.v1.Admin/IssueUserToken"
@@ -66,7 +67,7 @@ const (
 // forwards them if they need the leader or another node. A refusal is FAILED_PRECONDITION, or NOT_FOUND for an unknown
 // node or token. Its text says what to do, and google.rpc.ErrorInfo has the reason.
 //
-// If an answer is lost, all calls are safe to repeat, except CreateToken, RotateToken, RevokeToken,
+// If an answer is lost, all calls are safe to repeat, except CreateToken, RotateToken, RenewToken, RevokeToken,
 // ReinstateCertificate, ChangeMember and TransferLeadership.
 type AdminClient interface {
 	// GetRetention returns the retention policies and what has expired.
@@ -97,8 +98,10 @@ type AdminClient interface {
 	GetCaller(ctx context.Context, in *GetCallerRequest, opts ...grpc.CallOption) (*Token, error)
 	// CreateToken creates a child of the caller's token. The caller must administer all filters that it grants.
 	CreateToken(ctx context.Context, in *CreateTokenRequest, opts ...grpc.CallOption) (*TokenSecret, error)
-	// RotateToken replaces the secret of a token. The old secret stops working at once.
+	// RotateToken replaces the secret of a token. All its earlier secrets stop working at once.
 	RotateToken(ctx context.Context, in *TokenName, opts ...grpc.CallOption) (*TokenSecret, error)
+	// RenewToken is RotateToken with a grace period for the old secret, or with a new lifetime for the token.
+	RenewToken(ctx context.Context, in *RenewTokenRequest, opts ...grpc.CallOption) (*TokenSecret, error)
 	// RevokeToken deletes a token and its descendants, and ends their open calls.
 	RevokeToken(ctx context.Context, in *TokenName, opts ...grpc.CallOption) (*RevokeTokenResponse, error)
 	// ListTokens returns the caller's token and its descendants, oldest first. The administrator of ** gets all tokens.
@@ -289,6 +292,16 @@ func (c *adminClient) RotateToken(ctx context.Context, in *TokenName, opts ...gr
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(TokenSecret)
 	err := c.cc.Invoke(ctx, Admin_RotateToken_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *adminClient) RenewToken(ctx context.Context, in *RenewTokenRequest, opts ...grpc.CallOption) (*TokenSecret, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(TokenSecret)
+	err := c.cc.Invoke(ctx, Admin_RenewToken_FullMethodName, in, out, cOpts...)
 	if err != nil {
 		return nil, err
 	}
@@ -551,7 +564,7 @@ func (c *adminClient) GetLayout(ctx context.Context, in *GetLayoutRequest, opts 
 // forwards them if they need the leader or another node. A refusal is FAILED_PRECONDITION, or NOT_FOUND for an unknown
 // node or token. Its text says what to do, and google.rpc.ErrorInfo has the reason.
 //
-// If an answer is lost, all calls are safe to repeat, except CreateToken, RotateToken, RevokeToken,
+// If an answer is lost, all calls are safe to repeat, except CreateToken, RotateToken, RenewToken, RevokeToken,
 // ReinstateCertificate, ChangeMember and TransferLeadership.
 type AdminServer interface {
 	// GetRetention returns the retention policies and what has expired.
@@ -582,8 +595,10 @@ type AdminServer interface {
 	GetCaller(context.Context, *GetCallerRequest) (*Token, error)
 	// CreateToken creates a child of the caller's token. The caller must administer all filters that it grants.
 	CreateToken(context.Context, *CreateTokenRequest) (*TokenSecret, error)
-	// RotateToken replaces the secret of a token. The old secret stops working at once.
+	// RotateToken replaces the secret of a token. All its earlier secrets stop working at once.
 	RotateToken(context.Context, *TokenName) (*TokenSecret, error)
+	// RenewToken is RotateToken with a grace period for the old secret, or with a new lifetime for the token.
+	RenewToken(context.Context, *RenewTokenRequest) (*TokenSecret, error)
 	// RevokeToken deletes a token and its descendants, and ends their open calls.
 	RevokeToken(context.Context, *TokenName) (*RevokeTokenResponse, error)
 	// ListTokens returns the caller's token and its descendants, oldest first. The administrator of ** gets all tokens.
@@ -695,6 +710,9 @@ func (UnimplementedAdminServer) CreateToken(context.Context, *CreateTokenRequest
 }
 func (UnimplementedAdminServer) RotateToken(context.Context, *TokenName) (*TokenSecret, error) {
 	return nil, status.Error(codes.Unimplemented, "method RotateToken not implemented")
+}
+func (UnimplementedAdminServer) RenewToken(context.Context, *RenewTokenRequest) (*TokenSecret, error) {
+	return nil, status.Error(codes.Unimplemented, "method RenewToken not implemented")
 }
 func (UnimplementedAdminServer) RevokeToken(context.Context, *TokenName) (*RevokeTokenResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method RevokeToken not implemented")
@@ -998,6 +1016,24 @@ func _Admin_RotateToken_Handler(srv interface{}, ctx context.Context, dec func(i
 	}
 	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
 		return srv.(AdminServer).RotateToken(ctx, req.(*TokenName))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Admin_RenewToken_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(RenewTokenRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(AdminServer).RenewToken(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Admin_RenewToken_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(AdminServer).RenewToken(ctx, req.(*RenewTokenRequest))
 	}
 	return interceptor(ctx, in, info, handler)
 }
@@ -1456,6 +1492,10 @@ var Admin_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "RotateToken",
 			Handler:    _Admin_RotateToken_Handler,
+		},
+		{
+			MethodName: "RenewToken",
+			Handler:    _Admin_RenewToken_Handler,
 		},
 		{
 			MethodName: "RevokeToken",

@@ -85,8 +85,8 @@ func RetryAfter(err error) time.Duration {
 // Pass the errors of all other calls through Once.
 func Repeatable(method string) bool {
 	switch method {
-	case Admin_CreateToken_FullMethodName, Admin_RotateToken_FullMethodName, Admin_RevokeToken_FullMethodName,
-		Admin_ChangeMember_FullMethodName, Admin_TransferLeadership_FullMethodName,
+	case Admin_CreateToken_FullMethodName, Admin_RotateToken_FullMethodName, Admin_RenewToken_FullMethodName,
+		Admin_RevokeToken_FullMethodName, Admin_ChangeMember_FullMethodName, Admin_TransferLeadership_FullMethodName,
 		Admin_ReinstateCertificate_FullMethodName,
 		Groups_SeekGroup_FullMethodName, Groups_DeleteGroup_FullMethodName:
 		return false

@@ -93,8 +93,10 @@ var sampleCommands = map[string]any{
 	"access-certificates": access.Change{Certificates: &access.CertificateChange{
 		Revoke: []access.Revocation{sampleRevocation}, Reinstate: "key", Use: &sampleNodeKey,
 	}},
-	"access-revoke": access.Change{Revoke: "alice"},
-	"access-rotate": access.Change{Rotate: &access.Rotation{Name: "alice", Hash: "new", PublicKey: "new key"}},
+	"access-revoke":      access.Change{Revoke: "alice"},
+	"access-rotate":      access.Change{Rotate: &access.Rotation{Name: "alice", Hash: "new", PublicKey: "new key"}},
+	"access-renew":       access.Change{Rotate: &access.Rotation{Name: "alice", Hash: "new", GraceEnd: 3, Expires: 4}, Now: 2},
+	"access-revoke-keep": access.Change{Revoke: "alice", KeepProducers: true},
 	"access-limit": access.Change{
 		Limit: &access.Limit{
 			Scope: access.Scope{Token: "alice", Subtree: "a/**", Default: true}, Quota: sampleQuota, Owner: "**",
@@ -171,6 +173,7 @@ func sampleSections(t tester) map[string]any {
 				Backups: []Backup{sampleBackup},
 			},
 		},
+		"snapshot-state-renewed": savedState{Features: Level2, Access: sampleRenewedPolicy(t)},
 		"snapshot-manifest": segments.Manifest{
 			Jumps:       jump.List{{After: 1, Last: 2}},
 			ExpiredTime: 1_700_000_000_000_000_000,
@@ -186,14 +189,30 @@ func sampleSections(t tester) map[string]any {
 }
 
 func samplePolicy(t tester) *access.Policy {
-	p := new(access.Policy)
-	for i, c := range []access.Change{
+	return policyAfter(t, []access.Change{
 		{Create: &access.Token{Name: "alice", Hash: access.HashSecret("secret"), Rights: sampleToken.Rights}},
 		{Limit: &access.Limit{Scope: access.Scope{Subtree: "a/**"}, Quota: access.Quota{Topics: 5}}},
 		{Limit: &access.Limit{Scope: access.Scope{Default: true}, Quota: access.Quota{Bytes: 6}}},
 		{Certificates: &access.CertificateChange{Revoke: []access.Revocation{sampleRevocation}}},
 		{Certificates: &access.CertificateChange{Use: &sampleNodeKey}},
-	} {
+	})
+}
+
+// sampleRenewedPolicy has a token with an origin and an old secret, and a removed token.
+func sampleRenewedPolicy(t tester) *access.Policy {
+	team := &access.Token{Name: "team", Hash: "team", PublicKey: "key", Rights: access.Rights{Admin: []string{"a/**"}}}
+	return policyAfter(t, []access.Change{
+		{Create: team},
+		{Create: &access.Token{Name: "app", Hash: "app"}, By: access.Credential{ID: 1, Hash: "team"}},
+		{Revoke: "team", KeepProducers: true},
+		{Create: team, KeepProducers: true},
+		{Rotate: &access.Rotation{Name: "team", Hash: "new", PublicKey: "new key", GraceEnd: 5}},
+	})
+}
+
+func policyAfter(t tester, changes []access.Change) *access.Policy {
+	p := new(access.Policy)
+	for i, c := range changes {
 		var err error
 		if p, err = p.Apply(uint64(i+1), c); err != nil {
 			t.Fatal(err)

@@ -62,6 +62,7 @@ func TestLostAnswers(t *testing.T) {
 		repeated bool
 	}{
 		"CreateToken":        {func() error { return errorOf(a.CreateToken(ctx, "x", TokenOptions{})) }, false},
+		"RenewToken":         {func() error { return errorOf(a.RenewToken(ctx, "x", Renewal{})) }, false},
 		"RotateToken":        {func() error { return errorOf(a.RotateToken(ctx, "x")) }, false},
 		"RevokeToken":        {func() error { return errorOf(a.RevokeToken(ctx, "x")) }, false},
 		"ChangeMember":       {func() error { return a.ChangeMember(ctx, "n1", RemoveMember) }, false},

@@ -50,10 +50,30 @@ func (a *Admin) CreateToken(ctx context.Context, name string, o TokenOptions) (s
 	return r.GetSecret(), err
 }
 
-// RotateToken gives a token a new secret. The old secret stops working at once. The call is never repeated.
+// RotateToken gives a token a new secret. All its earlier secrets stop working at once, so use it after a leak. The
+// call is never repeated.
 func (a *Admin) RotateToken(ctx context.Context, name string) (secret string, err error) {
 	r, err := a.stub.RotateToken(ctx, &api.TokenName{Name: name})
 	return r.GetSecret(), err
+}
+
+// Renewal describes a planned change of a token's secret.
+type Renewal struct {
+	// Grace is how long the earlier secrets still work, unless they would have ended sooner. 0 ends them at once.
+	Grace time.Duration
+	// TTL is how long the token is valid from now on, at most as long as its parent. Only an ancestor of the token can
+	// set it. 0 keeps the expiry, which is ErrInvalid if the token has expired.
+	TTL time.Duration
+}
+
+// RenewToken gives a token a new secret while its service keeps running. The token keeps its rights and its producers.
+// The error is ErrRefused until all nodes are upgraded to feature level 2. The call is never repeated. After
+// ErrUncertain, call it again: the secret in use keeps its grace period.
+func (a *Admin) RenewToken(ctx context.Context, name string, r Renewal) (secret string, err error) {
+	renewed, err := a.stub.RenewToken(ctx, &api.RenewTokenRequest{
+		Name: name, Grace: api.Duration(r.Grace), Ttl: api.Duration(r.TTL),
+	})
+	return renewed.GetSecret(), err
 }
 
 // RevokeToken deletes a token and its descendants, and ends their open calls. The call is never repeated.

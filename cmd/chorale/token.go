@@ -41,14 +41,27 @@ Every change is recorded in the audit log. To read it, run "chorale subscribe _a
 const tokenExample = `  chorale tokens create ops --admin '**' --tls-ca chorale-certs/ca.crt \
     --tls-cert chorale-certs/n1.crt --tls-key chorale-certs/n1.key
   chorale tokens create shop --publish 'app/orders/**' --subscribe 'app/**' --ttl 90d
+  chorale tokens rotate shop --grace 1h --ttl 90d
   chorale tokens revoke shop`
+
+const rotateTokenLong = `Replace the secret of a token and print the new one. The token keeps its rights, its quota, its
+producers with their deduplication and fencing, and the tokens that it has created.
+
+For a running service, add --grace. Both secrets then work for that long, so deploy the new one in
+the meantime. Add --ttl to renew a token that expires soon, or has expired.
+
+If the secret has leaked, leave out --grace. All earlier secrets then stop working at once, and so
+do the user tokens (see "chorale tokens issue") that were issued with them.
+
+Saved contexts still have the old secret. Update them with chorale contexts create --overwrite.`
 
 const createTokenLong = `Create a token and print its secret. The cluster stores only a hash, so it can't show the
 secret again. A token without rights can still read the status and the metrics.
 
 You can grant rights only for filters on which your own token has the admin right. The new token
 is a child of yours: it shares your quota, and it stops working when your token expires or is
-revoked. --certificate and --operate need the admin right for **.
+revoked. --certificate and --operate need the admin right for **. If you have created a token of
+this name before, which has expired or was revoked, the new one takes over its producers.
 
 With --certificate, the token has no secret, and its rights go to the client certificate (mTLS)
 whose common name is NAME. If NAME ends with a star, as in 'sensor-*', the rights go to all
@@ -64,6 +77,7 @@ lists in that group; see --oidc-issuer of "chorale serve". The rights of several
 type tokenCmd struct {
 	adminCmd
 	options admin.TokenOptions
+	renewal admin.Renewal
 }
 
 func newTokenCmd() *cobra.Command {
@@ -102,11 +116,12 @@ func newTokenCmd() *cobra.Command {
 		Short:             "Replace the secret of a token",
 		Args:              cobra.ExactArgs(1),
 		ValidArgsFunction: completeTokens(&t.Connection),
-		Long: "Replace the secret of a token and print the new one. The old secret stops working at once,\n" +
-			"and so do the user tokens (see \"chorale tokens issue\") that were issued with it. The token keeps\n" +
-			"its rights, its quota, its producers' deduplication state, and the tokens that it has created.\n\n" +
-			"Saved contexts still have the old secret. Update them with chorale contexts create --overwrite.",
+		Long:              rotateTokenLong,
+		Example:           "  chorale tokens rotate shop --grace 1h --ttl 90d\n  chorale tokens rotate leaked",
 	}
+	rotate.Flags().Var(cli.PositiveDuration(&t.renewal.Grace), "grace", "let the old secret work for this long")
+	rotate.Flags().Var(cli.PositiveDuration(&t.renewal.TTL), "ttl", "make the token expire this long from now")
+
 	revoke := &cobra.Command{
 		Use: "revoke NAME", Short: "Delete a token and the tokens that it has created", Args: cobra.ExactArgs(1),
 		Aliases: deleteVerbs(), ValidArgsFunction: completeTokens(&t.Connection),
@@ -171,11 +186,21 @@ func (t *tokenCmd) rotate(cmd *cobra.Command, c *client.Client, args []string) e
 	}
 
 	question := fmt.Sprintf("Clients with the old secret will be disconnected. Rotate token %s?", args[0])
+	if t.renewal.Grace > 0 {
+		question = fmt.Sprintf("Clients with the old secret will be disconnected in %v. Rotate token %s?",
+			t.renewal.Grace, args[0])
+	}
 	if err := cli.Confirm(cmd, question); err != nil {
 		return err
 	}
 
-	secret, err := admin.New(c).RotateToken(cmd.Context(), args[0])
+	var secret string
+	var err error
+	if t.renewal == (admin.Renewal{}) { // this also works during a rolling upgrade
+		secret, err = admin.New(c).RotateToken(cmd.Context(), args[0])
+	} else {
+		secret, err = admin.New(c).RenewToken(cmd.Context(), args[0], t.renewal)
+	}
 	if err != nil {
 		return maybeChanged(err)
 	}
@@ -251,6 +276,8 @@ func (t *tokenCmd) list(cmd *cobra.Command, c *client.Client, _ []string) error 
 			kind = "certificate"
 		} else if token.Group != "" {
 			kind = "group " + token.Group
+		} else if end := api.Time(token.GraceEndTime); end.After(time.Now()) {
+			kind = "secret (old one until " + end.Format(time.DateTime) + ")"
 		}
 		if end := api.Time(token.ExpireTime); end.After(time.Now()) {
 			expires = end.Format(time.DateTime)

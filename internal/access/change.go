@@ -20,17 +20,20 @@ const (
 	maxDepth = 8
 )
 
-// Change is the command that changes a policy. Besides By, Now and Remove, exactly one field is set.
+// Change is the command that changes a policy. Besides By, Now, Remove and KeepProducers, exactly one field is set.
 type Change struct {
 	By Credential `json:"by,omitzero"` // of the token that makes the change
-	// Create adds a child of By. Apply sets its ID and Parent, and makes it expire no later than its parent.
+	// Create adds a child of By. Apply sets its ID, Parent and Origin, and makes it expire no later than its parent.
 	Create *Token `json:"create,omitzero"`
 	// Now is the leader's time, in ns since 1970 UTC. Create can remove tokens that have expired by then, and
-	// Rotate refuses them.
+	// Rotate refuses them unless it gives them a new lifetime.
 	Now int64 `json:"now,omitzero"`
 	// Revoke deletes the token with this name and its descendants.
 	Revoke string    `json:"revoke,omitzero"`
 	Rotate *Rotation `json:"rotate,omitzero"`
+	// KeepProducers makes Create and Revoke pass on the producers of removed tokens; see successor.go. The leader sets it
+	// from feature level 2 on.
+	KeepProducers bool `json:"keep_producers,omitzero"`
 	// Limit changes a quota. It sets the limits that aren't 0 in it, and removes those that aren't 0 in Remove. The
 	// others stay, so concurrent changes of different limits don't undo each other. If the change names no limit at
 	// all, it removes the quota.
@@ -38,13 +41,6 @@ type Change struct {
 	Remove Quota  `json:"remove,omitzero"`
 
 	Certificates *CertificateChange `json:"certificates,omitzero"`
-}
-
-// Rotation gives a token a new secret.
-type Rotation struct {
-	Name      string `json:"name,omitzero"`
-	Hash      string `json:"hash,omitzero"`
-	PublicKey string `json:"public_key,omitzero"`
 }
 
 // Apply returns the policy after the change in the Raft entry with the given index. The rights of c.By are checked in
@@ -68,7 +64,7 @@ func (p *Policy) Apply(index uint64, c Change) (*Policy, error) {
 func (p *Policy) applyAs(index uint64, by *Token, c Change) (*Policy, error) {
 	switch {
 	case c.Create != nil:
-		return p.create(by, ID(index), *c.Create, c.Now)
+		return p.create(by, ID(index), c)
 	case c.Rotate != nil:
 		return p.rotate(by, *c.Rotate, c.Now)
 	case c.Limit != nil && c.Limit.Default:
@@ -78,10 +74,11 @@ func (p *Policy) applyAs(index uint64, by *Token, c Change) (*Policy, error) {
 	case c.Limit != nil:
 		return p.limitSubtree(by, *c.Limit, c.Remove)
 	}
-	return p.revoke(by, c.Revoke)
+	return p.revoke(by, c)
 }
 
-func (p *Policy) create(by *Token, id ID, t Token, now int64) (*Policy, error) {
+func (p *Policy) create(by *Token, id ID, c Change) (*Policy, error) {
+	t := *c.Create
 	if err := t.prepare(); err != nil {
 		return nil, err
 	}
@@ -106,7 +103,7 @@ func (p *Policy) create(by *Token, id ID, t Token, now int64) (*Policy, error) {
 			"%w: tokens can be nested at most %d levels deep: create this one with an ancestor of token %s",
 			ErrInvalid, maxDepth, by.Name)
 	}
-	p, err := p.makeRoom(by, &t, now)
+	roomy, err := p.makeRoom(by, &t, c)
 	if err != nil {
 		return nil, err
 	}
@@ -116,11 +113,14 @@ func (p *Policy) create(by *Token, id ID, t Token, now int64) (*Policy, error) {
 	if by.Operator() && !t.Operator() { // the token begins a tenant; all other tokens share the quota of their tenant
 		t.Quota = p.defaults
 	}
-	if by.Expires != 0 && (t.Expires == 0 || t.Expires > by.Expires) {
-		t.Expires = by.Expires
-	}
+	t.Expires = earliest(t.Expires, p.ByID(by.ID).Expires) // by itself expires sooner if the caller has an old secret
 
-	return p.with(append(slices.Clone(p.tokens), &t), p.subtrees, p.defaults), nil
+	next := p.with(append(slices.Clone(roomy.tokens), &t), p.subtrees, p.defaults)
+	if c.KeepProducers {
+		next.rememberRemoved(p)
+		next.succeed(&t)
+	}
+	return next, nil
 }
 
 func tooMany(what string) error {
@@ -143,35 +143,17 @@ func (p *Policy) replace(t Token) *Policy {
 	return p.with(tokens, p.subtrees, p.defaults)
 }
 
-func (p *Policy) revoke(by *Token, name string) (*Policy, error) {
-	revoked, err := p.managed(by, name)
+func (p *Policy) revoke(by *Token, c Change) (*Policy, error) {
+	revoked, err := p.managed(by, c.Revoke)
 	if err != nil {
 		return nil, err
 	}
-	return p.without(map[ID]bool{revoked.ID: true}), nil
-}
 
-func (p *Policy) rotate(by *Token, r Rotation, now int64) (*Policy, error) {
-	t, err := p.managed(by, r.Name)
-	switch {
-	case err != nil:
-		return nil, err
-	case !p.descends(&t, by): // otherwise an operator could take over a token that expires later than the operator's
-		return nil, fmt.Errorf(
-			"%w: token %s can be rotated only by itself or by one of its ancestors. You can revoke the token instead",
-			ErrDenied, t.Name)
-	case t.Group != "":
-		return nil, fmt.Errorf("%w: token %s has no secret, because it belongs to a group", ErrInvalid, t.Name)
-	case t.Hash == "":
-		return nil, fmt.Errorf("%w: token %s has no secret, because it belongs to a client certificate", ErrInvalid, t.Name)
-	case t.Expired(now):
-		return nil, fmt.Errorf("%w: token %s has expired, so a new secret wouldn't work: create the token again",
-			ErrInvalid, t.Name)
+	next := p.without(map[ID]bool{revoked.ID: true})
+	if c.KeepProducers {
+		next.rememberRemoved(p)
 	}
-
-	t.Hash = r.Hash
-	t.PublicKey = r.PublicKey
-	return p.replace(t), nil
+	return next, nil
 }
 
 var errTopicsOfToken = fmt.Errorf("%w: a token can't have a topic limit, because topics don't belong to a token: "+

@@ -12,12 +12,17 @@ import (
 // A removal can't be undone, and the leader's clock can be wrong. So a change removes only what it must. If it removed
 // all expired tokens, a clock that is a year ahead for a minute could destroy every token that has a lifetime.
 
-// makeRoom returns a policy that has the name and a place free for the token t, which by creates at the time now.
-func (p *Policy) makeRoom(by, t *Token, now int64) (*Policy, error) {
+// makeRoom returns a policy that has the name and a place free for the token t, which by creates in the change c.
+func (p *Policy) makeRoom(by, t *Token, c Change) (*Policy, error) {
 	if old := p.byName[t.Name]; old != nil {
-		if !old.Expired(now) || !p.manages(by, old) || p.needed(by, t)[old.ID] {
+		if !old.Expired(c.Now) || !p.manages(by, old) || p.needed(by, t)[old.ID] {
 			return nil, fmt.Errorf("%w: a token named %s already exists: choose another name, or rotate or revoke that token",
 				ErrInvalid, t.Name)
+		}
+		if creator := p.ByID(old.Parent); c.KeepProducers && creator.asCreator() != by.asCreator() {
+			return nil, fmt.Errorf("%w: the expired token %s was created by %s, so yours wouldn't get its producers, and they "+
+				"would publish their messages again. To keep them, %[3]s can run chorale tokens rotate %[2]s --ttl 90d, or "+
+				"create the token again. To start without them, revoke the token first", ErrInvalid, t.Name, creator.Name)
 		}
 		p = p.without(map[ID]bool{old.ID: true})
 	}
@@ -32,7 +37,7 @@ func (p *Policy) makeRoom(by, t *Token, now int64) (*Policy, error) {
 	}
 
 	removed := map[ID]bool{}
-	for _, old := range p.removable(by, t, now) {
+	for _, old := range p.removable(by, t, c.Now) {
 		removed[old.ID] = true
 		count--
 		bytes -= old.rightsBytes

@@ -131,12 +131,14 @@ func (t *Token) CommonName() string { return t.commonName }
 // Identity tells callers apart. All certificates of a fleet have the same ID, so whatever belongs to one caller must
 // use the identity instead. Examples are "7" and "7.sensor-12". A person's identity depends only on the subject, so it
 // stays the same when the person's groups change.
-func (t *Token) Identity() string {
+func (t *Token) Identity() string { return t.identity(t.ID) }
+
+func (t *Token) identity(token ID) string {
 	if t.person != nil {
 		return t.person.identity
 	}
 
-	id := strconv.FormatUint(uint64(t.ID), 10)
+	id := strconv.FormatUint(uint64(token), 10)
 	if t.commonName == "" {
 		return id
 	}

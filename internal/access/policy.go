@@ -1,6 +1,7 @@
 package access
 
 import (
+	"cmp"
 	"encoding/json"
 	"fmt"
 	"iter"
@@ -24,12 +25,13 @@ type Policy struct {
 	subtrees map[string]Limit // by the subtree's root: a/b for a/b/**
 	defaults Quota            // for new tenants
 
-	certificates certificates // those that are revoked, and those of the nodes
+	certificates certificates  // those that are revoked, and those of the nodes
+	predecessors []predecessor // of tokens that may be created again, oldest first
 
 	// Indexes of tokens, which newPolicy builds. They aren't saved in snapshots.
 	byID        map[ID]*Token
 	byName      map[string]*Token
-	byHash      map[string]*Token   // by the hash of their secret
+	byHash      map[string]*Token   // by the hash of their secret, or of an old one
 	byPublicKey map[string]*Token   // by the key that verifies the end users' tokens which they sign
 	fleets      map[string]*Token   // by the prefix of their certificates' names
 	byGroup     map[string][]*Token // by the OpenID Connect group whose members get their rights
@@ -53,6 +55,10 @@ func newPolicy(tokens []*Token, subtrees map[string]Limit, defaults Quota) *Poli
 		p.byName[t.Name] = t
 		p.byHash[t.Hash] = t
 		p.byPublicKey[t.PublicKey] = t
+		for _, old := range t.OldSecrets {
+			p.byHash[old.Hash] = t.withOldSecret(old)
+			p.byPublicKey[old.PublicKey] = p.byHash[old.Hash]
+		}
 		if prefix, ok := t.fleetPrefix(); ok {
 			p.fleets[prefix] = t
 		}
@@ -70,6 +76,7 @@ func newPolicy(tokens []*Token, subtrees map[string]Limit, defaults Quota) *Poli
 func (p *Policy) with(tokens []*Token, subtrees map[string]Limit, defaults Quota) *Policy {
 	next := newPolicy(tokens, subtrees, defaults)
 	next.certificates = p.certificates
+	next.predecessors = p.predecessors
 	return next
 }
 
@@ -83,7 +90,7 @@ func (p *Policy) HasTokensOrQuotas() bool {
 
 // IsZero reports whether the policy is empty. A snapshot omits such a policy, so IsZero must cover all saved fields.
 func (p *Policy) IsZero() bool {
-	return !p.HasTokensOrQuotas() && p.certificates.Revoked == nil && len(p.certificates.Nodes) == 0
+	return !p.HasTokensOrQuotas() && p.certificates.Revoked == nil && len(p.certificates.Nodes)+len(p.predecessors) == 0
 }
 
 // ByID returns a token, or nil. ID 0 is Root. To act for a caller, use ByCredential.
@@ -98,7 +105,7 @@ func (p *Policy) ByID(id ID) *Token {
 // and forwarded calls have it as JSON, so that the token can be checked again later. The zero value is Root.
 type Credential struct {
 	ID ID `json:"id,omitzero"`
-	// Hash is the token's Hash, if it has a secret. So a rotation ends the credential.
+	// Hash is that of the secret that the caller has shown, if any. So a rotation ends the credential.
 	Hash string `json:"hash,omitzero"`
 	// CommonName is the name in the caller's certificate, if the token is a fleet's.
 	CommonName string `json:"common_name,omitzero"`
@@ -148,10 +155,10 @@ func (p *Policy) ByCredential(c Credential) *Token {
 		combined, _ := join(c.Subject, p.groupTokensOf(c)) // nil after an error
 		return combined
 	}
-	return t.forName(c.CommonName)
+	return cmp.Or(p.byHash[c.Hash], t).forName(c.CommonName)
 }
 
-// Accepts reports whether ByCredential would return a token. It is cheaper.
+// Accepts reports whether ByCredential would return a token, which may have expired. It is cheaper.
 func (p *Policy) Accepts(c Credential) bool {
 	t := p.ByID(c.ID)
 	switch {
@@ -161,6 +168,8 @@ func (p *Policy) Accepts(c Credential) bool {
 		return p.forCertificate(c.CommonName) == t
 	case t.Group != "": // a person's credential ends when any of its tokens is revoked
 		return p.groupTokensOf(c) != nil
+	case c.Hash != t.Hash: // it may be an old secret
+		t = cmp.Or(p.byHash[c.Hash], t)
 	}
 	return c.Equal(t.Credential())
 }
@@ -226,12 +235,13 @@ type savedPolicy struct {
 	Subtrees map[string]Limit `json:"subtrees,omitempty"`
 	Defaults Quota            `json:"defaults,omitzero"`
 
-	Certificates certificates `json:"certificates,omitzero"`
+	Certificates certificates  `json:"certificates,omitzero"`
+	Predecessors []predecessor `json:"predecessors,omitempty"`
 }
 
 // MarshalJSON implements json.Marshaler.
 func (p *Policy) MarshalJSON() ([]byte, error) {
-	return strictjson.Marshal(savedPolicy{p.tokens, p.subtrees, p.defaults, p.certificates})
+	return strictjson.Marshal(savedPolicy{p.tokens, p.subtrees, p.defaults, p.certificates, p.predecessors})
 }
 
 // UnmarshalJSON implements json.Unmarshaler.
@@ -252,5 +262,6 @@ func (p *Policy) UnmarshalJSON(b []byte) error {
 
 	*p = *newPolicy(saved.Tokens, saved.Subtrees, saved.Defaults)
 	p.certificates = saved.Certificates
+	p.predecessors = saved.Predecessors
 	return nil
 }

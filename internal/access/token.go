@@ -55,12 +55,16 @@ type Token struct {
 	ID     ID     `json:"id,omitzero"`
 	Parent ID     `json:"parent,omitzero"` // the token that created this one
 	Name   string `json:"name,omitzero"`
+	// Origin, if not 0, is the removed token whose producers this one has taken over; see successor.go.
+	Origin ID `json:"origin,omitzero"`
 
 	// Hash is the result of HashSecret. If it and Group are "", callers identify themselves with a client certificate
 	// whose common name is Name, or begins like Name if that ends with a star.
 	Hash string `json:"hash,omitzero"`
 	// PublicKey verifies the user tokens that this token issues. Like Hash, it is derived from the secret.
 	PublicKey string `json:"public_key,omitzero"`
+	// OldSecrets also identify the token for a while, oldest first; see rotate.go.
+	OldSecrets []OldSecret `json:"old_secrets,omitempty"`
 	// Group, if not "", gives the rights to the members of this group of the identity provider; see ByGroups.
 	Group string `json:"group,omitzero"`
 
@@ -79,6 +83,7 @@ type Token struct {
 	commonName string         // the name in the caller's certificate, if the token is for many certificates (a fleet)
 	person     *person        // nil unless the caller has used single sign-on
 	user       *user          // nil unless the caller has a user token
+	replaced   bool           // the caller has one of the OldSecrets
 }
 
 // Root has all rights and is the ancestor of all tokens. Nodes act as Root.

@@ -27,10 +27,10 @@ func (r *Replica) checkPublisher(by Publisher) error {
 	}
 
 	p, _ := r.fsm.Access()
-	switch t := p.ByID(by.ID); {
-	case !p.Accepts(*by):
+	if !p.Accepts(*by) {
 		return errRevoked
-	case t.Expires != 0 && t.Expired(r.clock.Time().UnixNano()):
+	}
+	if end := p.Expiry(*by); end != 0 && r.clock.Time().UnixNano() >= end {
 		return fmt.Errorf("%w: the token has expired", ErrUnavailable)
 	}
 	return nil

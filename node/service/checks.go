@@ -144,7 +144,7 @@ func ownProducer(t *access.Token, id message.ProducerID) message.ProducerID {
 	if t == access.Root || id == (message.ProducerID{}) {
 		return id
 	}
-	sum := sha256.Sum256(append(id[:], t.Identity()...))
+	sum := sha256.Sum256(append(id[:], t.ProducerOwner()...))
 	return message.ProducerID(sum[:])
 }
 

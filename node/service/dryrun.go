@@ -15,6 +15,7 @@ func isDryRun(ctx context.Context) bool { return ctx.Value(dryRunKey{}) != nil }
 var (
 	TryCreateToken    = dryRun(CreateToken)
 	TryRotateToken    = dryRun(RotateToken)
+	TryRenewToken     = dryRun(RenewToken)
 	TrySetQuota       = dryRun(SetQuota)
 	TryChangeSettings = dryRun(ChangeSettings)
 )

@@ -17,7 +17,7 @@ import (
 // emergencyCalls are the calls that write to the log, and that an operator can make on full disks.
 var emergencyCalls = []string{
 	"SetRetention", "Delete", "BeginErasures", "CheckObjects",
-	"RevokeToken", "RotateToken", "SetQuota", "RevokeCertificates", "ReinstateCertificate",
+	"RevokeToken", "RotateToken", "RenewToken", "SetQuota", "RevokeCertificates", "ReinstateCertificate",
 	"ReadState", "RecordBackup",
 	"ChangeMember", "TransferLeadership", "Drain",
 }

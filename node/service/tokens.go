@@ -7,11 +7,14 @@ import (
 	"fmt"
 	"math"
 	"math/big"
+	"slices"
+	"time"
 
 	"chorale/api"
 	"chorale/internal/access"
 	"chorale/node/replica"
 	"chorale/node/service/usertoken"
+	"chorale/raftfsm"
 )
 
 // This file creates, rotates, revokes and lists tokens. The cluster stores only the hash of a secret, so the caller
@@ -61,13 +64,19 @@ func (s *Caller) createToken(ctx context.Context, q *api.CreateTokenRequest) (*a
 		return nil, err
 	}
 
-	ttl := int64(q.Ttl.AsDuration())
+	ttl := q.Ttl.AsDuration()
 	if ttl < 0 {
 		return nil, fmt.Errorf("%w: the lifetime of a token can't be negative", replica.ErrInvalid)
 	}
 	now := s.replica.Clock().Time().UnixNano()
-	if ttl > 0 {
-		t.Expires = now + min(ttl, math.MaxInt64-now)
+	t.Expires = endAfter(now, ttl)
+
+	// Below level 2, the new token would silently lose the producers of the one that it replaces.
+	replaces := func(old *access.Token) bool { return old.Name == t.Name && old.Expired(now) }
+	if !s.hasLevel(raftfsm.Level2) && slices.ContainsFunc(s.policy().Tokens(s.token), replaces) {
+		if err := s.requireLevel(ctx, raftfsm.Level2, "renewing an expired token with its producers"); err != nil {
+			return nil, err
+		}
 	}
 
 	out := new(api.TokenSecret)
@@ -81,20 +90,49 @@ func (s *Caller) createToken(ctx context.Context, q *api.CreateTokenRequest) (*a
 		t.PublicKey = usertoken.PublicKey(out.Secret)
 	}
 
-	if err := s.changeAccess(ctx, access.Change{Create: &t, Now: now}); err != nil {
+	change := access.Change{Create: &t, Now: now, KeepProducers: s.hasLevel(raftfsm.Level2)}
+	if err := s.changeAccess(ctx, change); err != nil {
 		return nil, uncertain(err)
 	}
 	return out, nil
 }
 
 func (s *Caller) rotateToken(ctx context.Context, q *api.TokenName) (*api.TokenSecret, error) {
-	secret, hash := newSecret()
-	rotation := &access.Rotation{Name: q.Name, Hash: hash, PublicKey: usertoken.PublicKey(secret)}
+	return s.rotate(ctx, access.Rotation{Name: q.Name}, s.replica.Clock().Time().UnixNano())
+}
+
+// renewToken is a call of its own, because an older node would ignore new fields of RotateToken. It would then end the
+// old secret at once.
+func (s *Caller) renewToken(ctx context.Context, q *api.RenewTokenRequest) (*api.TokenSecret, error) {
+	grace, ttl := q.Grace.AsDuration(), q.Ttl.AsDuration()
+	if grace < 0 || ttl < 0 {
+		return nil, fmt.Errorf("%w: the grace period and the lifetime of a token can't be negative", replica.ErrInvalid)
+	}
+	if err := s.requireLevel(ctx, raftfsm.Level2, "a grace period or a new lifetime"); err != nil {
+		return nil, err
+	}
+
 	now := s.replica.Clock().Time().UnixNano()
-	if err := s.changeAccess(ctx, access.Change{Rotate: rotation, Now: now}); err != nil {
+	return s.rotate(ctx, access.Rotation{Name: q.Name, GraceEnd: endAfter(now, grace), Expires: endAfter(now, ttl)}, now)
+}
+
+// rotate completes a rotation with a new secret, and commits it.
+func (s *Caller) rotate(ctx context.Context, r access.Rotation, now int64) (*api.TokenSecret, error) {
+	secret, hash := newSecret()
+	r.Hash = hash
+	r.PublicKey = usertoken.PublicKey(secret)
+	if err := s.changeAccess(ctx, access.Change{Rotate: &r, Now: now}); err != nil {
 		return nil, uncertain(err)
 	}
 	return &api.TokenSecret{Secret: secret}, nil
+}
+
+// endAfter returns the end of a period that begins now, in ns since 1970 UTC. It returns 0 if the period is 0.
+func endAfter(now int64, period time.Duration) int64 {
+	if period == 0 {
+		return 0
+	}
+	return now + min(int64(period), math.MaxInt64-now)
 }
 
 func (s *Caller) revokeToken(ctx context.Context, q *api.TokenName) (*api.RevokeTokenResponse, error) {
@@ -106,7 +144,9 @@ func (s *Caller) revokeToken(ctx context.Context, q *api.TokenName) (*api.Revoke
 			out.Revoked = append(out.Revoked, t.Name)
 		}
 	}
-	return out, uncertain(s.changeAccess(ctx, access.Change{Revoke: q.Name}))
+
+	change := access.Change{Revoke: q.Name, KeepProducers: s.hasLevel(raftfsm.Level2)}
+	return out, uncertain(s.changeAccess(ctx, change))
 }
 
 func (s *Caller) listTokens(ctx context.Context, _ *api.ListTokensRequest) (*api.ListTokensResponse, error) {
@@ -124,14 +164,20 @@ func (s *Caller) listTokens(ctx context.Context, _ *api.ListTokensRequest) (*api
 }
 
 func describeToken(p *access.Policy, t *access.Token) *api.Token {
+	var graceEnd int64
+	for _, old := range t.OldSecrets {
+		graceEnd = max(graceEnd, old.Expires)
+	}
+
 	return &api.Token{
-		Name:        t.Name,
-		Parent:      cmp.Or(p.ByID(t.Parent), access.Root).Name,
-		ExpireTime:  api.Timestamp(t.Expires),
-		Certificate: t.ForCertificate(),
-		Group:       t.Group,
-		Rights:      &api.Rights{Publish: t.Publish, Subscribe: t.Subscribe, Admin: t.Admin, Operate: t.Operate},
-		Id:          uint64(t.ID),
+		Name:         t.Name,
+		Parent:       cmp.Or(p.ByID(t.Parent), access.Root).Name,
+		ExpireTime:   api.Timestamp(t.Expires),
+		GraceEndTime: api.Timestamp(graceEnd),
+		Certificate:  t.ForCertificate(),
+		Group:        t.Group,
+		Rights:       &api.Rights{Publish: t.Publish, Subscribe: t.Subscribe, Admin: t.Admin, Operate: t.Operate},
+		Id:           uint64(t.ID),
 	}
 }
 

@@ -24,7 +24,11 @@ func (s *core) checkExpiry(t *access.Token) error {
 		return nil
 	}
 	end := time.Unix(0, t.Expires).UTC().Format(time.RFC3339)
-	return s.byClock("UNAUTHENTICATED", "token "+t.Name+" expired at "+end, "ask an administrator for a new one")
+	if t.Replaced() {
+		return s.byClock("UNAUTHENTICATED", "this secret of token "+t.Name+" was replaced, and its grace period ended at "+end,
+			"use the new secret")
+	}
+	return s.byClock("UNAUTHENTICATED", "token "+t.Name+" expired at "+end, "ask an administrator to renew it")
 }
 
 // byClock refuses a caller because of the time. If this node isn't sure of the time, the client must try another.
@@ -48,7 +52,7 @@ func (s *core) checkToken(p *access.Policy, t *access.Token) error {
 	if !p.Accepts(t.Credential()) {
 		return unauthenticated("token %s was revoked, or its secret was replaced", t.Name)
 	}
-	return s.checkExpiry(t)
+	return s.checkExpiry(p.Current(t))
 }
 
 // validity is the period in which a JWT or a sign-in is valid. It limits a caller more than its token does.
@@ -103,8 +107,8 @@ func (s *core) awaitInvalid(ctx context.Context, t *access.Token, fingerprint st
 		}
 
 		var expired <-chan time.Time
-		if t.Expires != 0 {
-			expired = time.After(min(time.Unix(0, t.Expires).Sub(s.replica.Clock().Time()), expiryCheck))
+		if end := p.Current(t).Expires; end != 0 {
+			expired = time.After(min(time.Unix(0, end).Sub(s.replica.Clock().Time()), expiryCheck))
 		}
 		select {
 		case <-changed:

@@ -61,9 +61,19 @@ func (x *exchange) createToken() error {
 }
 
 func (x *exchange) rotateToken() error {
-	switch dryRun, err := x.flag("dry_run"); {
-	case err != nil:
+	grace, err := x.duration("grace")
+	ttl, ttlErr := x.duration("ttl")
+	dryRun, dryRunErr := x.flag("dry_run")
+	if err := cmp.Or(err, ttlErr, dryRunErr); err != nil {
 		return err
+	}
+
+	renewal := &api.RenewTokenRequest{Name: x.tokenName().Name, Grace: api.Duration(grace), Ttl: api.Duration(ttl)}
+	switch renews := grace != 0 || ttl != 0; {
+	case renews && dryRun:
+		return x.done(unary(x, service.TryRenewToken, renewal))
+	case renews:
+		return x.replyObject(unary(x, service.RenewToken, renewal))
 	case dryRun:
 		return x.done(unary(x, service.TryRotateToken, x.tokenName()))
 	}

@@ -27,12 +27,13 @@ var commandLineOnly = []string{"config", "help", "version", "yes"}
 var homonyms = map[string][]string{
 	"data":   {"bench"},
 	"dir":    {"certs"},
+	"grace":  {"tokens"}, // a forgotten setting must not keep a leaked secret valid
 	"id":     {"groups"},
 	"limit":  {"certs", "groups dead-letters"},
 	"name":   {"import"},
 	"stores": {"explain"},
 	"topics": {"inspect"},
-	"ttl":    {"certs"},
+	"ttl":    {"certs", "tokens rotate"},
 	"wait":   {"erasures"},
 }
 

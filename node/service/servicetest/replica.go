@@ -81,10 +81,17 @@ func WithSpace(t testing.TB, space func() (disk.Space, error)) *Node {
 	return startSolo(t, variant{space: space})
 }
 
+// WithFeatures starts a cluster of one whose node knows only an earlier feature level, and waits until it is ready.
+func WithFeatures(t testing.TB, level raftfsm.FeatureLevel) *Node {
+	t.Helper()
+	return startSolo(t, variant{features: level})
+}
+
 // variant says how a node differs from the usual one.
 type variant struct {
 	bucket         objects.Store
 	registersLimit int64
+	features       raftfsm.FeatureLevel
 	space          func() (disk.Space, error)
 }
 
@@ -111,6 +118,7 @@ func start(
 		Raft:   config,
 	}
 	settings.RegistersLimit = v.registersLimit
+	settings.Features = v.features
 	if v.bucket != nil {
 		settings.Compact = true
 		settings.LocalHistory.Bytes = 1

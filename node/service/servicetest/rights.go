@@ -90,6 +90,7 @@ var Rights = map[string]struct {
 	"CreateToken":          {"noa", `{"name":"x","rights":{"publish":["a/x"]}}`, true},
 	"IssueUserToken":       {"oas", `{"user":"u","subscribe":["a/x"]}`, false},
 	"RotateToken":          {"noab", `{"name":"nobody"}`, true},
+	"RenewToken":           {"noab", `{"name":"nobody"}`, true},
 	"RevokeToken":          {"noab", `{"name":"nobody"}`, true},
 	"SetQuota":             {"noa", `{"subtree":"a/x/**"}`, true},
 	"ListTokens":           {Allowed: AnyToken},

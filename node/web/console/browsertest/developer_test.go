@@ -203,6 +203,17 @@ func (v visit) tokens(t *testing.T) {
 		first)
 	v.audit("tokens")
 
+	v.set("renewed", "tenant")
+	v.set("lifetime", "3d")
+	v.ask("Renew", "The old one stops working after 1 h...expires after 3 d")
+	v.click("Renew token")
+	v.see("dialog", "Save the secret now")
+	if renewed := v.text(".secret"); !accepted(first) || !accepted(renewed) {
+		t.Errorf("after the renewal, the old secret works: %t, and the new one: %t", accepted(first), accepted(renewed))
+	}
+	v.click("Close")
+	v.see("tbody", "tenant (old secret until")
+
 	v.ask("Rotate: tenant", "The old one stops working at once")
 	v.fill("Type tenant", "tenant")
 	v.click("Rotate")

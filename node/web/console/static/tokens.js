@@ -58,6 +58,11 @@ export function tokensCard({parameters: {search = ""}, caller, signal}, searchFo
           h("div.triple", Object.entries(rights).map(([right, label]) => field(label, textArea(right, 2, "a/b/**")))),
           caller.operator && h("label.check", h("input", {type: "checkbox", name: "operate"}), "Operate the cluster"),
           h("button", "Create…"))),
+    isAdmin &&
+      card("Renew a token", "It gets a new secret, and the old one keeps working while you deploy the new one.",
+        form(askToRenew, field("Token to renew", nameInput("renewed", "", "billing", {required: true})),
+          field("Grace period", textInput("grace", "1h", "", {required: true})),
+          field("New lifetime", textInput("lifetime", "", "90d, or empty to keep the expiry")), h("button", "Renew…"))),
   ];
 }
 
@@ -88,7 +93,9 @@ function tokenTable(tokens, caller) {
         title: "Name",
         cell: (token) => [h("strong", token.name), token.certificate && soft(" certificate"),
           token.group && soft(` (group ${token.group})`), caller.tokens.includes(token.name) && soft(" you"),
-          hasExpired(token) && [" ", badge("bad", "Expired")]]
+          hasExpired(token) && [" ", badge("bad", "Expired")],
+          Date.parse(token.grace_end_time) > Date.now() &&
+            soft(` (old secret until ${timestamp(token.grace_end_time).slice(0, 16)})`)]
       },
       {
         title: "Rights",
@@ -177,13 +184,33 @@ function askToRotate(name) {
     return {
       effects: [
         "It gets a new secret. The old one stops working at once, and its subscriptions and publishers end.",
-        "Its rights, its quota and its descendants stay.",
+        "Its rights, its quota, its producers and its descendants stay.",
       ],
       basis: (await family(name)).get(name),
       run: () => post(path).then(secretView),
     };
   }
   confirmChange({title: `Rotate the token ${name}`, action: "Rotate", typed: name, preview});
+}
+
+function askToRenew({renewed: name, grace, lifetime: ttl}) {
+  const path = `rotate/${encodeURIComponent(name)}`;
+  async function preview() {
+    const graceSeconds = await parse("duration", grace, "Grace period");
+    const seconds = ttl && await parse("duration", ttl, "New lifetime");
+    const request = {grace: `${graceSeconds}s`, ttl: ttl && `${seconds}s`};
+    await post(path, {...request, dry_run: true});
+    return {
+      effects: [
+        `It gets a new secret. The old one stops working after ${exactDuration(graceSeconds)}, or when it expires.`,
+        ttl && `The token expires after ${exactDuration(seconds)}, or with its parent.`,
+        "Its rights, its quota, its producers and its descendants stay.",
+      ],
+      basis: (await family(name)).get(name),
+      run: () => post(path, request).then(secretView),
+    };
+  }
+  confirmChange({title: `Renew the token ${name}`, action: "Renew token", preview});
 }
 
 function askToRevoke(name, caller) {
