@@ -17,8 +17,9 @@
 //	c, err := client.Dial(addresses, client.Options{TLS: config, Token: os.Getenv("CHORALE_TOKEN")})
 //
 // To use a client certificate instead of a token, also set Cert and Key in TLSFiles. Calls fail with ErrTLS if the TLS
-// settings don't match the node's, and with ErrDenied if the token is invalid or lacks a right. If a publisher or a
-// subscription exceeds a rate quota, it is slowed down.
+// settings don't match the node's, and with ErrDenied if the token is invalid or lacks a right. To change the secret
+// while the program runs, set a TokenSource, such as TokenFile. If a publisher or a subscription exceeds a rate quota,
+// it is slowed down.
 //
 // # Publishing
 //

@@ -82,7 +82,8 @@ var (
 	ErrLastCopy = fmt.Errorf("%w", ErrRefused)
 	// ErrLeaseLost: the member no longer has the slot, so its commit was refused. See Lease.
 	ErrLeaseLost = errors.New("the lease has ended")
-	// ErrDenied: the credentials are missing or invalid, or they don't allow the call.
+	// ErrDenied: the credentials are missing or invalid, or they don't allow the call. If a TokenSource has had no
+	// valid token until the client gave up, the error is also an ErrUnavailable.
 	ErrDenied = errors.New("denied")
 	// ErrCorrupt: a delivered message is damaged. It comes inside a *ViolationError.
 	ErrCorrupt = errors.New("corrupt message")
@@ -159,7 +160,7 @@ type nodeError struct {
 	answered, unreached bool
 	connecting          bool // the attempt to connect may still succeed
 	timedOut            bool // the client has stopped waiting for the answer
-	noToken             bool // the TokenSource has failed, or its token has expired or was replaced
+	noToken             bool // the TokenSource has failed, or a node has refused its token
 
 	retryAfter time.Duration  // for ErrThrottled
 	condition  error          // set if a commit was refused for a condition
@@ -299,8 +300,9 @@ func (n *node) failure(err error) *nodeError {
 		e.kind, e.retry = ErrUncertain, false
 	case codes.Unauthenticated, codes.PermissionDenied:
 		e.kind, e.retry = ErrDenied, false
-		// If the client has a TokenSource (n.renews), the next attempt may get a new JWT.
-		if reason == api.ReasonTokenExpired && n.renews { // ConnectTimeout applies, in case no JWT ever works
+		// If the client has a TokenSource (n.renews), the next attempt may get a new secret or JWT.
+		tokenRefused := st.Code() == codes.Unauthenticated && reason != api.ReasonRevoked // that is for certificates
+		if tokenRefused && n.renews {                                                     // ConnectTimeout applies, in case no token ever works
 			e.retry = true
 			e.noToken = true
 			e.answered = false

@@ -46,10 +46,20 @@ func (c *Client) State() State {
 	return StateConnecting
 }
 
+// StateReason returns why the state is StateDisconnected, and nil in any other state. For example, the error is an
+// ErrDenied with the node's words while the nodes refuse the token. Like State, it doesn't wait.
+func (c *Client) StateReason() error {
+	if c.State() != StateDisconnected {
+		return nil
+	}
+	return c.state.failure.Load().full()
+}
+
 type stateWatch struct {
 	start   sync.Once
-	current atomic.Pointer[State] // nil until the first check has ended
-	served  atomic.Bool           // a node has worked, and none has failed since
+	current atomic.Pointer[State]     // nil until the first check has ended
+	failure atomic.Pointer[nodeError] // of the last check that has failed; set before current
+	served  atomic.Bool               // a node has worked, and none has failed since
 }
 
 // watchState starts the checks, unless they run. The callback can be nil.
@@ -63,10 +73,11 @@ func (c *Client) watchState(onState func(State)) {
 	c.state.start.Do(func() {
 		_ = c.start(func() { // fails only if the client is closed
 			defer set(StateClosed)
-			for ready := c.nodes.findReady(nil); c.ctx.Err() == nil; ready = c.nodes.findReady(ready) {
+			for ready, failure := c.nodes.findReady(nil); c.ctx.Err() == nil; ready, failure = c.nodes.findReady(ready) {
 				if ready != nil {
 					set(StateConnected)
 				} else {
+					c.state.failure.Store(failure)
 					set(StateDisconnected)
 				}
 				wait.Sleep(c.ctx, checkEvery)
@@ -75,8 +86,9 @@ func (c *Client) watchState(onState func(State)) {
 	})
 }
 
-// findReady returns a node that is ready, or nil. It asks the given node first, unless that is nil.
-func (s *nodes) findReady(first *node) *node {
+// findReady returns a node that is ready, or else the most telling failure. It asks the given node first, unless that
+// is nil.
+func (s *nodes) findReady(first *node) (_ *node, failure *nodeError) {
 	s.mu.Lock()
 	list := s.ranked(s.key)
 	s.mu.Unlock()
@@ -86,14 +98,22 @@ func (s *nodes) findReady(first *node) *node {
 
 	for _, n := range list {
 		ctx, cancel := context.WithTimeout(s.client.ctx, s.patience.stallAfter)
-		_, ready, _ := s.askReady(ctx, n)
+		_, ready, err := s.askReady(ctx, n)
 		cancel()
 		if ready {
 			s.worked(n) // so that an idle client follows the list of members, too
-			return n
+			return n, nil
+		}
+
+		e := &nodeError{kind: ErrNotReady, node: n.address, text: "it isn't ready", answered: true}
+		if err != nil {
+			e = n.failure(err)
+		}
+		if failure == nil || e.answered || e.noToken || e.kind == ErrTLS { // these say more than a failure to connect
+			failure = e
 		}
 	}
-	return nil
+	return nil, failure
 }
 
 // Stats has the counters of a client. They only grow.

@@ -84,7 +84,11 @@ func (n *Connection) Connect(ctx context.Context) (*client.Client, error) {
 		return s.Err == nil || StatusHidden(s.Err) || (n.Stale && errors.Is(s.Err, client.ErrNotReady))
 	}
 	if err == nil && !slices.ContainsFunc(nodes, usable) {
-		if err = n.awaitNode(ctx, c); err != nil {
+		// A client with a token file would wait for a valid token, but a person wants to know at once.
+		denied := func(s NodeStatus) bool { return errors.Is(s.Err, client.ErrDenied) }
+		if slices.ContainsFunc(nodes, denied) {
+			err = n.Unreachable(nodes)
+		} else if err = n.awaitNode(ctx, c); err != nil {
 			err = n.Unreachable(append([]NodeStatus{{Err: err}}, nodes...))
 		}
 	}

@@ -154,9 +154,10 @@ func TestStreamsOutliveARevokedToken(t *testing.T) {
 	if _, err := operator.RevokeToken(ctx, "second"); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := s.Next(ctx); !errors.Is(err, client.ErrDenied) {
-		t.Errorf("without a replacement: got %v", err)
-	}
+	c.until("the client waits for a replacement", func() bool { return errors.Is(app.StateReason(), client.ErrDenied) })
+	use("third")
+	must.Get(must.Get(app.Publisher(client.PublisherOptions{})).Publish(ctx, client.Message{Topic: "a/n"}).Wait(ctx))
+	must.Get(s.Next(ctx))
 }
 
 func TestSourceThatNeverWorks(t *testing.T) {
@@ -168,7 +169,7 @@ func TestSourceThatNeverWorks(t *testing.T) {
 		"an empty token":     func(context.Context) (string, error) { return "", nil },
 		"no such file":       client.TokenFile(filepath.Join(t.TempDir(), "missing")),
 	} {
-		app := c.Dial(client.Options{TokenSource: source, ConnectTimeout: 100 * time.Millisecond})
+		app := c.Dial(client.Options{TokenSource: source, ConnectTimeout: 100 * time.Millisecond, GiveUpAfter: -1})
 		ctx, cancel := context.WithTimeout(t.Context(), patience)
 		defer cancel()
 
