@@ -105,14 +105,16 @@ case $name in
     run jepsen/e2e -timeout 30m -parallel 6 -v -run 'TestRetention$' . -weeks "$@" ;;
   rolling) ## three nodes restart in turn under load, each at a new address (Linux); ARGS='-kill -serve 3s'
     run jepsen/e2e -timeout 30m -v -run 'TestRolling$' . -down 30s -rate 2000 "$@" ;;
-  upgrade) ## a cluster is upgraded from version 0.1.0, or from OLD=COMMIT, to this tree under load
-    OLD=${OLD:-1a6dbfc9}
-    git cat-file -e "$OLD^{commit}" || { echo "this clone lacks the commit $OLD: run git fetch --unshallow"; exit 2; }
+  upgrade) ## a cluster is upgraded from each frozen version, or from OLD=COMMIT, to this tree under load
     old=$(mktemp -d)
     trap 'rm -rf "$old"' EXIT
-    git archive "$OLD" | tar -xC "$old"
-    $GO build -C "$old" -ldflags "-s -w -X main.version=$OLD" -o "$old/chorale" ./cmd/chorale
-    run jepsen/e2e -timeout 10m -v -run 'TestUpgrade$' . -old "$old/chorale" "$@" ;;
+    for commit in ${OLD:-1a6dbfc9 28b8b188}; do
+      git cat-file -e "$commit^{commit}" || { echo "this clone lacks the commit $commit: run git fetch --unshallow"; exit 2; }
+      source=$(mktemp -d "$old/XXXXXX")
+      git archive "$commit" | tar -xC "$source"
+      $GO build -C "$source" -ldflags "-s -w -X main.version=$commit" -o "$source/chorale" ./cmd/chorale
+      run jepsen/e2e -timeout 10m -v -run 'TestUpgrade$' . -old "$source/chorale" "$@"
+    done ;;
   short) ## short versions of alerts, console, engines, interop, kafka, objects and planted, as in make test-all
     export OPTIONAL=yes
     failed=

@@ -16,35 +16,41 @@ import (
 
 	"chorale/api"
 	"chorale/client/admin"
+	"chorale/internal/must"
 	"chorale/jepsen/procs"
 )
 
 // absence is long enough for the leader to notice that a member doesn't answer.
 const absence = 6 * time.Second
 
-// TestUpgrade upgrades three nodes one by one to a build of this tree that knows one more feature level. With -old, it
-// first upgrades them from that binary to this version.
+// TestUpgrade upgrades three nodes one by one from the binary -old to this version. Unless that raises the feature level,
+// it then upgrades them to a build of this tree that knows one more level.
 //
 // The feature level rises when all nodes are upgraded. Until then a node can go back to the earlier version. Afterwards
 // that version refuses to start or to join, and changes nothing.
 func TestUpgrade(t *testing.T) {
 	t.Parallel()
-	c := newCluster(t, cmp.Or(*old, chorale), append(smallFiles, "--snapshot-size", "1MiB")...)
-	newest := featureLevelOf(t, chorale)
-	next := filepath.Join(buildDir, "chorale-next")
-	const level = "chorale/raftfsm.featureLevel"
-	c.must(procs.Build(next, fmt.Sprintf("-X main.version=next -X %s=%d", level, newest+1)))
-	tr := c.startTraffic(1000, 0, c.Nodes...)
-	if *old != "" {
-		c.upgrade(*old, chorale, newest)
+	versions := slices.Compact([]string{cmp.Or(*old, chorale), chorale})
+	if newest := featureLevelOf(t, chorale); featureLevelOf(t, versions[0]) == newest {
+		next := filepath.Join(buildDir, "chorale-next")
+		const level = "chorale/raftfsm.featureLevel"
+		must.OK(t, procs.Build(next, fmt.Sprintf("-X main.version=next -X %s=%d", level, newest+1)))
+		versions = append(versions, next)
 	}
-	c.upgrade(chorale, next, newest+1)
 
-	want := fmt.Sprintf("the cluster uses feature level %d, and this version reads levels up to %d", newest+1, newest)
+	c := newCluster(t, versions[0], append(smallFiles, "--snapshot-size", "1MiB")...)
+	tr := c.startTraffic(1000, 0, c.Nodes...)
+	for i, to := range versions[1:] {
+		c.upgrade(versions[i], to, featureLevelOf(t, to))
+	}
+
+	earlier, next := versions[len(versions)-2], versions[len(versions)-1]
+	want := fmt.Sprintf("the cluster uses feature level %d, and this version reads levels up to %d",
+		featureLevelOf(t, next), featureLevelOf(t, earlier))
 	n := c.shuffled()[0]
 	c.logf("%s returns to the earlier version", n.Name)
 	n.Stop()
-	n.Binary = chorale
+	n.Binary = earlier
 	c.refuses(n, want) // If the node stopped when the level rose, this start writes the new level to the directory.
 	before := c.checksums(n)
 	c.refuses(n, want)
@@ -57,7 +63,7 @@ func TestUpgrade(t *testing.T) {
 
 	joining, err := c.NewNode("n4")
 	c.must(err)
-	joining.Binary = chorale
+	joining.Binary = earlier
 	c.exitsWith(joining, want)
 	tr.end()
 }
