@@ -14,8 +14,7 @@ import (
 	"strings"
 
 	"chorale/client"
-
-	"golang.org/x/text/unicode/norm"
+	"chorale/internal/topic"
 )
 
 // Names chooses the names for one target. It asks the target once for each name that isn't composed, and never for the
@@ -30,7 +29,7 @@ type Names struct {
 
 // InTarget returns the name of a topic in the target. firstChange is true the first time that it changes this name.
 func (n *Names) InTarget(ctx context.Context, stored string) (name string, firstChange bool, err error) {
-	if norm.NFC.IsNormalString(stored) {
+	if topic.ComposedString(stored) {
 		return stored, false, nil
 	}
 	if name, ok := n.chosen[stored]; ok {
@@ -45,7 +44,7 @@ func (n *Names) InTarget(ctx context.Context, stored string) (name string, first
 
 	name = stored
 	if !exists {
-		name = norm.NFC.String(stored)
+		name = topic.Compose(stored)
 	}
 	n.chosen[stored] = name
 	return name, !exists, nil

@@ -23,7 +23,6 @@ import (
 	"chorale/internal/tsv"
 
 	"github.com/spf13/cobra"
-	"golang.org/x/text/unicode/norm"
 )
 
 // This file has the checks by which an import stores all of a file, or nothing. If it stopped in the middle, the user
@@ -132,7 +131,7 @@ func publishRules(
 		case len(m.Payload) > limit:
 			return fmt.Errorf("payload of %s: at most %s are allowed. Raise the limit with chorale settings set payload-limit",
 				message.Size(len(m.Payload)), message.Size(limit))
-		case !mayPublish(m.Topic) && !mayPublish(norm.NFC.String(m.Topic)):
+		case !mayPublish(m.Topic) && !mayPublish(topic.Compose(m.Topic)):
 			return fmt.Errorf("%w: the token %s may not publish to %s", client.ErrDenied, caller.GetName(), m.Topic)
 		}
 		return nil

@@ -8,9 +8,9 @@ import (
 
 	"chorale/client"
 	"chorale/cmd/internal/messagefile"
+	"chorale/internal/topic"
 
 	"github.com/spf13/cobra"
-	"golang.org/x/text/unicode/norm"
 )
 
 // An import leaves marks for later runs. A mark is a number that it uses of another producer, a marker, without storing
@@ -40,7 +40,7 @@ func markerOfRefusals(file client.ProducerID) client.ProducerID {
 // markerOfStart returns the marker of the files that begin with an entry.
 func (p *importCmd) markerOfStart(e messagefile.Entry) marker {
 	sum := sha256.Sum256(fmt.Appendf(nil, "first %q %q %q %q %q", p.name, e.Topic, e.Time, e.Headers, e.Payload))
-	return marker{client.ProducerID(sum[:]), norm.NFC.String(e.Topic)}
+	return marker{client.ProducerID(sum[:]), topic.Compose(e.Topic)}
 }
 
 // probe returns a message with a condition that can't hold. The refusal tells the last seq of the topic.

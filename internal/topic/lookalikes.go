@@ -2,22 +2,23 @@ package topic
 
 import (
 	"iter"
+	"net/url"
+	"regexp"
 	"strings"
 	"unicode"
 	"unicode/utf8"
-
-	"golang.org/x/text/unicode/norm"
 )
 
 // Names can look the same and still be different text: "Bob", "Bob " and "Bob" with a zero-width space. Such characters
 // are allowed, because emoji and some scripts need them. So these names are separate topics, and a deletion only warns.
+// The same holds for "Zoë" and "Zoe%CC%88", the level that the clients and the import from Kafka make of its twin.
 
 // Lookalikes yields the names of topics that look like matches of a valid filter, but match none of its Spellings.
 // It visits only the topics whose names differ from their appearance, and the matches of the filter's appearance.
 func (v *View) Lookalikes(filter string) iter.Seq[string] {
-	composed, plain := norm.NFC.String(filter), appearance(filter)
+	composed, plain := Compose(filter), appearance(filter)
 	return func(yield func(string) bool) {
-		offer := func(name string) bool { return Covers(composed, norm.NFC.String(name)) || yield(name) }
+		offer := func(name string) bool { return Covers(composed, Compose(name)) || yield(name) }
 
 		for id := range v.disguised.all() {
 			if name := v.Name(id); Covers(plain, appearance(name)) && !offer(name) {
@@ -35,8 +36,8 @@ func (v *View) Lookalikes(filter string) iter.Seq[string] {
 	}
 }
 
-// appearance returns a name or a filter as people see it: composed, without invisible characters, and without blanks
-// around its levels. A level that would become empty or a wildcard stays as it is.
+// appearance returns a name or a filter as people read it: decoded, composed, without invisible characters, and without
+// blanks around its levels. A level that would become empty or a wildcard stays as it is.
 func appearance(name string) string {
 	if plainASCII(name) {
 		return name
@@ -44,17 +45,35 @@ func appearance(name string) string {
 
 	levels := strings.Split(name, "/")
 	for i, level := range levels {
-		if seen := strings.TrimSpace(strings.Map(visible, level)); seen != "" && seen != star && seen != subtree {
+		seen := strings.TrimSpace(strings.Map(visible, decoded(level)))
+		if seen != "" && seen != star && seen != subtree {
 			levels[i] = seen
 		}
 	}
-	return norm.NFC.String(strings.Join(levels, "/"))
+	return Compose(strings.Join(levels, "/"))
 }
 
-// plainASCII reports whether a name is ASCII without blanks. It keeps adding an ordinary topic fast.
+// encodedBeyondASCII matches percent-encoded bytes that are no ASCII.
+var encodedBeyondASCII = regexp.MustCompile(`(%[89A-F][0-9A-F])+`)
+
+// decoded undoes the percent-encoding of the characters beyond ASCII.
+func decoded(level string) string {
+	if !strings.Contains(level, "%") {
+		return level
+	}
+	return encodedBeyondASCII.ReplaceAllStringFunc(level, func(encoded string) string {
+		if text, _ := url.PathUnescape(encoded); utf8.ValidString(text) {
+			return text
+		}
+		return encoded
+	})
+}
+
+// plainASCII reports whether a name is ASCII without blanks and without encoded characters beyond ASCII, whose first
+// bytes are %C2 and higher. It keeps adding an ordinary topic fast.
 func plainASCII(name string) bool {
 	for i := range len(name) {
-		if name[i] == ' ' || name[i] >= utf8.RuneSelf {
+		if c := name[i]; c == ' ' || c >= utf8.RuneSelf || (c == '%' && name[i+1:] >= "C2") {
 			return false
 		}
 	}

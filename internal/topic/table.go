@@ -56,6 +56,7 @@ type View struct {
 	partitions dictionary // entry.value is the partition's number of topics; only the writer uses it
 	reserved   idSet      // the topics with reserved names
 	disguised  idSet      // those whose names differ from their appearance
+	uncomposed *uncomposed
 	searches   searches
 
 	end atomic.Uint64
@@ -72,7 +73,7 @@ type Topic struct {
 func NewTable() *Table {
 	t := &Table{unsorted: make(chan struct{}, 1)}
 
-	v := new(View)
+	v := &View{uncomposed: new(uncomposed)}
 	v.topics.index = newIndex()
 	v.partitions.index = newIndex()
 	v.end.Store(math.MaxUint64)
@@ -133,6 +134,7 @@ func (v *View) add(t Topic, later *bulk) {
 	v.topics.add(t.ID, t.Name, t.First, p, later)
 	if appearance(t.Name) != t.Name { // afterwards, because readers of this set look up the name
 		v.disguised.add(t.ID)
+		v.uncomposed.add(t.Name)
 	}
 }
 
@@ -172,10 +174,13 @@ func (v *View) without(ids []uint32) *View {
 		if e.value == 0 {
 			emptied = append(emptied, p)
 		}
+		if v.disguised.has(id) {
+			v.uncomposed.remove(v.Name(id))
+		}
 	}
 	slices.Sort(emptied)
 
-	next := new(View)
+	next := &View{uncomposed: v.uncomposed}
 	next.end.Store(math.MaxUint64)
 	next.reserved.fork(&v.reserved, ids)
 	next.disguised.fork(&v.disguised, ids)
