@@ -211,20 +211,7 @@ func (o *object) Size() ref.Val { return types.Int(o.count() / 2) }
 func (o *object) Iterator() traits.Iterator { return newIterator(&o.container) }
 
 // Equal implements ref.Val.
-func (o *object) Equal(other ref.Val) ref.Val {
-	tl, ok := other.(traits.Mapper)
-	if !ok || tl.Size() != o.Size() {
-		return types.False
-	}
-
-	for keys := o.Iterator(); keys.HasNext() == types.True; {
-		key := keys.Next()
-		if value, ok := tl.Find(key); !ok || types.Equal(o.Get(key), value) != types.True {
-			return types.False
-		}
-	}
-	return types.True
-}
+func (o *object) Equal(other ref.Val) ref.Val { return comparer{}.equal(o, other) }
 
 // array implements traits.Lister.
 type array struct{ container }
@@ -246,14 +233,7 @@ func (a *array) Get(index ref.Val) ref.Val {
 }
 
 // Contains implements traits.Container.
-func (a *array) Contains(value ref.Val) ref.Val {
-	for elements := a.Iterator(); elements.HasNext() == types.True; {
-		if types.Equal(elements.Next(), value) == types.True {
-			return types.True
-		}
-	}
-	return types.False
-}
+func (a *array) Contains(value ref.Val) ref.Val { return comparer{}.in(value, a) }
 
 // Size implements traits.Sizer.
 func (a *array) Size() ref.Val { return types.Int(a.count()) }
@@ -274,20 +254,7 @@ func (a *array) Fold(f traits.Folder) {
 func (*array) Add(ref.Val) ref.Val { return types.NoSuchOverloadErr() }
 
 // Equal implements ref.Val.
-func (a *array) Equal(other ref.Val) ref.Val {
-	list, ok := other.(traits.Lister)
-	if !ok {
-		return types.False
-	}
-
-	own, others := a.Iterator(), list.Iterator()
-	for own.HasNext() == types.True && others.HasNext() == types.True {
-		if types.Equal(own.Next(), others.Next()) != types.True {
-			return types.False
-		}
-	}
-	return types.Bool(own.HasNext() == others.HasNext())
-}
+func (a *array) Equal(other ref.Val) ref.Val { return comparer{}.equal(a, other) }
 
 // iterator implements traits.Iterator for the elements of an array, or the keys of an object.
 type iterator struct {

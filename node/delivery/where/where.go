@@ -80,6 +80,7 @@ func Compile(text string) (*Predicate, error) {
 	if issues.Err() != nil {
 		return nil, describe(issues)
 	}
+	ofNames := composeNames(parsed.NativeRep())
 	shape, err := checkShape(parsed.NativeRep())
 	if err != nil {
 		return nil, err
@@ -99,7 +100,8 @@ func Compile(text string) (*Predicate, error) {
 	p := &Predicate{tally: tally{pass: int64(shape.nodes) * stepCost}, bytes: shape.bytes()}
 	p.input.tally = &p.tally
 	p.program, err = env.Program(checked, cel.CostTracking(&p.tally),
-		cel.OptimizeRegex(p.tally.matcher(shape.patterns)), cel.CustomDecoratorV2(p.tally.payForContains))
+		cel.OptimizeRegex(p.tally.matcher(shape.patterns)), cel.CustomDecoratorV2(p.tally.payForContains),
+		cel.CustomDecoratorV2(p.tally.strictEquality(ofNames)))
 	if err != nil {
 		return nil, err
 	}
@@ -173,7 +175,7 @@ func (*input) Parent() interpreter.Activation { return nil }
 func (in *input) ResolveName(name string) (any, bool) {
 	switch name {
 	case "topic":
-		return types.String(in.topic), true
+		return types.String(in.tally.compose(in.topic)), true
 	case "payload":
 		return types.String(view(in.record.Payload())), true
 	case "seq":
@@ -190,7 +192,7 @@ func (in *input) ResolveName(name string) (any, bool) {
 	case "levels":
 		if in.levels == nil {
 			in.tally.spend(int64(len(in.topic)))
-			in.levels = types.NewStringList(types.DefaultTypeAdapter, strings.Split(in.topic, "/"))
+			in.levels = types.NewStringList(types.DefaultTypeAdapter, strings.Split(in.tally.compose(in.topic), "/"))
 		}
 		return in.levels, true
 	case "headers":

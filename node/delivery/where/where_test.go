@@ -58,6 +58,7 @@ func TestMatch(t *testing.T) {
 		{`json.items.exists(i, json.note.contains(i.sku) || "AB".contains(i.sku)) && !topic.contains(payload)`, true, false},
 		{`json.total.contains("1") || payload.contains(json.total)`, false, false},
 		{`json.paid`, true, false},
+		{`json.total in ["120", 120] && json.total != null && json.gift != 1 && json.gift in [1, null]`, true, false},
 		{`json.total`, false, false},
 		{`json.gift == null && has(json.gift) && !has(json.other) && type(json.tags) == list`, true, false},
 		{`json.other == 1`, false, false},
@@ -95,7 +96,19 @@ func TestUndecided(t *testing.T) {
 		`json.a.n > 1 || json.b.n > 1`:         {`{"a":{},"b":null}`: "", `{"a":{},"b":2}`: wrongType},
 		`json.exists(i, i.paid)`:               {`[{},null]`: "", `[{},"paid"]`: wrongType},
 		`has(json.a) && json.a > 1`:            {`42`: ""},
-		`json.a == 1`:                          {`{"a":"1"}`: ""},
+		`json.a == 1`:                          {`{"a":"1"}`: wrongType, `{"a":[1]}`: wrongType, `{"a":null}`: ""},
+		`json.a != "1"`:                        {`{"a":1}`: wrongType, `{"a":true}`: wrongType, `{}`: ""},
+		`json.a == null`:                       {`{"a":1}`: "", `{"a":{}}`: ""},
+		`json.a == true || json.b == 1`:        {`{"a":"true"}`: wrongType, `{"b":"1"}`: wrongType, `{"b":1.5}`: ""},
+		`json.a == levels[0]`:                  {`{"a":1}`: wrongType, `{"a":"b"}`: ""},
+		`json.a == [1, 2]`:                     {`{"a":[1,"2"]}`: wrongType, `{"a":[1]}`: "", `{"a":1}`: wrongType},
+		`json.a == json.b`:                     {`{"a":{"n":1},"b":{"n":"1"}}`: wrongType, `{"a":{"n":1},"b":{}}`: ""},
+		`json.a in [1, 2, null]`:               {`{"a":"1"}`: wrongType, `{"a":3}`: ""},
+		`!(json.a in ["1"])`:                   {`{"a":1}`: wrongType},
+		`json.a in [1, "1"]`:                   {`{"a":2}`: "", `{"a":"2"}`: "", `{"a":null}`: "", `{"a":true}`: wrongType},
+		`1 in json`:                            {`["1"]`: wrongType, `[2,"1"]`: wrongType, `[2,null]`: "", `[]`: ""},
+		`1 in json.a`:                          {`{"a":{"1":0}}`: wrongType, `{"a":"1"}`: wrongType, `{"a":null}`: ""},
+		`json.a in headers`:                    {`{"a":1}`: wrongType, `{"a":"1"}`: "", `{"a":null}`: ""},
 		`json.s.contains("x")`:                 {`{"s":null}`: "", `{"s":1}`: wrongType},
 		`json.s.matches("x")`:                  {`{"s":null}`: "", `{"s":1}`: wrongType},
 		`json.s.startsWith("x")`:               {`{"s":null}`: "", `{"s":1}`: wrongType},
@@ -112,6 +125,26 @@ func TestUndecided(t *testing.T) {
 			matches, _, err := c.Match("a", record(payload))
 			if matches || errors.Is(err, ErrUndecided) != (want != "") || !strings.Contains(fmt.Sprint(err), want) {
 				t.Errorf("%s for %q: got %t and %v, want %q", text, payload, matches, err, want)
+			}
+		}
+	}
+}
+
+// TestSpellingsOfNames tries each spelling of a name in the predicate with each in the topic.
+func TestSpellingsOfNames(t *testing.T) {
+	spellings := []string{"Zo\u00eb-L\u00e9a", "Zoe\u0308-Le\u0301a", "Zo\u00eb-Le\u0301a"}
+	for _, format := range []string{
+		`levels[1] == "%s"`, `!("%s" != levels[1])`, `topic == "a/%s"`, `"%s" in levels`, `levels[1] in ["x", "%s"]`,
+		`levels == ["a", "%s"]`, `levels.exists(l, l == "%s")`, `levels.exists(l, l.startsWith("%s"))`,
+		`topic.endsWith("%s")`, `topic.contains("%s")`, `topic.matches("/%s$")`, `topic + "/" == "a/" + "%s/"`,
+		`"<%s>".contains(levels[1])`, `json == levels[1] && json == "%s"`,
+	} {
+		for _, typed := range spellings {
+			c, r := compile(t, fmt.Sprintf(format, typed)), record(`"`+typed+`"`)
+			for _, level := range append(spellings, "Zoe-Lea") {
+				if got, _, err := c.Match("a/"+level, r); got != (level != "Zoe-Lea") || err != nil {
+					t.Errorf("%s with %+q for %+q: got %t and %v", format, typed, level, got, err)
+				}
 			}
 		}
 	}
@@ -217,7 +250,7 @@ func TestLongTextInLargePayload(t *testing.T) {
 
 // TestLoopsAreLinear doubles the length of an array and of an object.
 func TestLoopsAreLinear(t *testing.T) {
-	c := compile(t, `json.all(x, x != 1)`)
+	c := compile(t, `json.all(x, x != null)`)
 	for _, format := range []string{`[%s0]`, `{%s"":0}`} {
 		element := map[byte]string{'[': `0,`, '{': `"":0,`}[format[0]]
 		var costs []int64
