@@ -44,7 +44,7 @@ func run(args []string, in io.Reader, out, errs io.Writer) int {
 	root.SetIn(in)
 	stdout := cli.Watch(out)
 	root.SetOut(stdout)
-	root.SetErr(errs)
+	root.SetErr(cli.Escaped(errs))
 
 	// An error before the command has started comes from parsing its flags and arguments, so it is a usage error.
 	started := false

@@ -3,6 +3,7 @@ package main
 import (
 	"bytes"
 	"encoding/json"
+	"io"
 	"os"
 	"path/filepath"
 	"regexp"
@@ -10,6 +11,7 @@ import (
 	"strings"
 	"testing"
 	"unicode"
+	"unicode/utf8"
 
 	"chorale/cmd/internal/cli"
 	"chorale/internal/must"
@@ -86,6 +88,33 @@ func TestNamesStayText(t *testing.T) {
 	for _, args := range [][]string{{"subscribe", "O'Brien;id", "--until-tip"}, {"delete", "O'Brien;id", "--dry-run"}} {
 		if text := output(args...); !strings.Contains(text, `write 'O'\''Brien;id/**'`) {
 			t.Errorf("%s suggests %q", args[0], text)
+		}
+	}
+}
+
+// TestErrorsEscapeControls checks errors, usage errors and warnings with text from files and arguments.
+func TestErrorsEscapeControls(t *testing.T) {
+	address := choraletest.Start(t).Addresses()[0]
+	const controls = "\x1b[31m\r\a\x7f\u009b"
+	file := func(name, text string) string {
+		path := filepath.Join(t.TempDir(), name)
+		must.OK(t, os.WriteFile(path, []byte(text), 0o600))
+		return path
+	}
+
+	values := file("a.jsonl", `{"name":"a"}`+"\n"+`{"name":["`+"\u009b"+`31m"]}`+"\n")
+	for _, args := range [][]string{
+		{"import", "missing" + controls + "\x9b"},
+		{"import", file(controls, "name,pet\nMax,cat\n")},
+		{"import", values, "--topic", "pets/{name}"},
+		{"import", values, "--topic", "pets/{name}", "--skip-bad"},
+		{"status", "--" + controls},
+	} {
+		var errs bytes.Buffer
+		run(append(args, "--addr", address), strings.NewReader(""), io.Discard, &errs)
+		text := strings.ReplaceAll(errs.String(), "\n", "")
+		if !strings.Contains(text, `\u009b`) || strings.ContainsFunc(text, unicode.IsControl) || !utf8.ValidString(text) {
+			t.Errorf("%q prints %q", args, text)
 		}
 	}
 }

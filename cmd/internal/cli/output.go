@@ -1,16 +1,13 @@
 package cli
 
 import (
-	"bytes"
 	"cmp"
 	"encoding/json"
-	"fmt"
 	"io"
 	"os"
 	"strconv"
 	"sync/atomic"
 	"time"
-	"unicode/utf8"
 
 	"github.com/schollz/progressbar/v3"
 	"golang.org/x/term"
@@ -67,8 +64,11 @@ func (o *Output) Err() error {
 
 // File returns the file behind a command's stdin, stdout or stderr, if there is one.
 func File(stream any) (*os.File, bool) {
-	if o, ok := stream.(*Output); ok {
-		stream = o.w
+	switch s := stream.(type) {
+	case *Output:
+		stream = s.w
+	case escaper:
+		stream = s.w
 	}
 	f, ok := stream.(*os.File)
 	return f, ok
@@ -89,32 +89,9 @@ func JSON(w io.Writer, v any) error {
 
 // JSONEncoder returns the encoder for all JSON that a command prints. It writes one line per value.
 func JSONEncoder(w io.Writer) *json.Encoder {
-	e := json.NewEncoder(controlEscaper{w})
+	e := json.NewEncoder(jsonEscaper{w})
 	e.SetEscapeHTML(false)
 	return e
-}
-
-// controlEscaper escapes the control characters that JSON allows in strings: U+007F to U+009F. A terminal would obey
-// them, for example U+009B, which begins an escape sequence. Each call of Write must have whole characters.
-type controlEscaper struct{ w io.Writer }
-
-func (c controlEscaper) Write(text []byte) (int, error) {
-	if bytes.IndexByte(text, 0x7f) < 0 && bytes.IndexByte(text, 0xc2) < 0 { // the first bytes of these characters
-		return c.w.Write(text)
-	}
-
-	escaped := make([]byte, 0, len(text))
-	for _, r := range string(text) {
-		if r >= 0x7f && r <= 0x9f {
-			escaped = fmt.Appendf(escaped, `\u%04x`, r)
-		} else {
-			escaped = utf8.AppendRune(escaped, r)
-		}
-	}
-	if _, err := c.w.Write(escaped); err != nil {
-		return 0, err
-	}
-	return len(text), nil
 }
 
 // Report prints a report as JSON or as a table.
@@ -133,8 +110,10 @@ func NewProgress(w io.Writer, total int64, unit string) *Progress {
 	if !IsTerminal(w) {
 		return &Progress{}
 	}
+
+	terminal, _ := File(w) // the bar needs its control characters
 	return &Progress{progressbar.NewOptions64(cmp.Or(total, -1),
-		progressbar.OptionSetWriter(w),
+		progressbar.OptionSetWriter(terminal),
 		progressbar.OptionShowCount(),
 		progressbar.OptionShowIts(),
 		progressbar.OptionSetItsString(unit),
