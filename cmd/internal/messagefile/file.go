@@ -211,12 +211,9 @@ func checkMessageColumns(names []string, binary string) error {
 		return nil
 	}
 
-	field := "account"
-	if len(names) > 0 {
-		field = names[0]
-	}
 	return fmt.Errorf("want the columns topic and payload, but there is only %s. "+
-		"To store each row as a JSON payload, add a template such as --topic 'data/{%.40s}'", list(names), field)
+		"To store each row as a JSON payload, add a template with a column's name, as in --topic 'data/{account}'",
+		list(names))
 }
 
 // noteUnusedColumns names the columns of a table that an export doesn't have, or returns "".

@@ -103,7 +103,8 @@ func (t *Template) fill(r *record) (string, error) {
 		if err := checkName(field, string(value)); err != nil {
 			return "", err
 		}
-		name += client.KeyLevel(value) + t.texts[i+1]
+		// Unlike a key, this is text. Its other spellings would be percent-encoded, and an erasure would leave them.
+		name += client.KeyLevel([]byte(topic.Compose(string(value)))) + t.texts[i+1]
 	}
 	return name, nil
 }
