@@ -32,6 +32,8 @@ Policies are independent: a message is deleted when it exceeds the limit of any 
 strictest limit applies. For example, if ** has a limit of a year and app/debug/** has a limit
 of a week, debug messages are kept for a week. A subtree can't keep messages longer than ** does,
 so the cluster refuses a policy that says so, whichever of the two you set first.
+A size limit deletes the oldest messages of its subtree, whichever topics have filled it. So a
+narrower policy with --age or --keep-last must accept that by having the same --bytes.
 
 --keep-last is Chorale's log compaction, with the topic as the key. Use it for topics that hold a
 state, such as a price. Each topic then keeps only its newest messages. When a newer message

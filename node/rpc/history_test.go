@@ -51,7 +51,7 @@ type pastMessage struct {
 var (
 	pastFilters = [][]string{{"**"}, {"a/**"}, {"a/1"}, {"a/*/2", "b/**"}, {"k/**"}, {"b/x/3", "k/0"}, {"nothing/**"}}
 	pastTrimmed = retention.Rule{Filter: "a/**", Bytes: 1 << 50}
-	pastKept    = retention.Rule{Filter: "k/**", KeepLast: 10_000, Bytes: 1 << 50} // the size allows one for **
+	pastKept    = retention.Rule{Filter: "k/**", KeepLast: 10_000}
 )
 
 // TestHistoryAgainstModel compares all reads of the past with the model, through the Go client. The streams are long
@@ -255,9 +255,7 @@ func (p *past) remove() {
 		for _, f := range files[len(files)/4:] {
 			kept += f.Bytes
 		}
-		must.Get(p.access.SetRetention(p.t.Context(), &api.SetRetentionRequest{
-			Policy: &api.RetentionPolicy{Filter: "**", MaxBytes: uint64(kept)},
-		}))
+		p.propose(raftfsm.SetRetention{Retention: raftfsm.Retention{Bytes: kept}}) // the service would see a conflict
 		p.propose(raftfsm.Expire{Oldest: files[len(files)/8].First})
 		p.propose(raftfsm.SetRetention{})
 		p.deleteBefore("**", p.Catalog().Files()[0].First)

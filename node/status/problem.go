@@ -103,4 +103,8 @@ const (
 	KindObjectStore    Kind = "object_store"
 
 	KindTokensUnenforced Kind = "tokens_unenforced"
+
+	// These problems name topics, so only the status has them, and only for callers with a right to those topics.
+	KindPolicyConflict  Kind = "policy_conflict"
+	KindUncomposedNames Kind = "uncomposed_names"
 )
