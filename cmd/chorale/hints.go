@@ -10,8 +10,7 @@ import (
 
 	"chorale/client"
 	"chorale/internal/human"
-
-	"golang.org/x/text/unicode/norm"
+	"chorale/internal/topic"
 )
 
 // A mistyped filter is usually valid, and just matches nothing. The hints in this file explain such an empty result,
@@ -58,9 +57,6 @@ func hintUnmatched(ctx context.Context, c *client.Client, w io.Writer, filter st
 	if m := meant(filter); m != "" && surelyExists(ctx, c, m) {
 		fmt.Fprintf(w, "chorale: did you mean %s? %s\n", human.Quote(m), filterSyntax)
 	}
-	if advice := spellingAdvice(ctx, c, filter); advice != "" {
-		fmt.Fprintf(w, "chorale: %s\n", advice)
-	}
 	if !strings.HasSuffix(filter, "**") && surelyExists(ctx, c, filter+"/*/**") {
 		fmt.Fprintf(w, "chorale: %s doesn't match the topics below it; to include them, write %s\n",
 			human.Quote(filter), human.Quote(filter+"/**"))
@@ -69,7 +65,7 @@ func hintUnmatched(ctx context.Context, c *client.Client, w io.Writer, filter st
 
 // spellingAdvice returns advice if a filter has matches in Unicode's composed form, but is written in another one.
 func spellingAdvice(ctx context.Context, c *client.Client, filter string) string {
-	composed := norm.NFC.String(filter)
+	composed := topic.Compose(filter)
 	if composed == filter || !surelyExists(ctx, c, composed) {
 		return ""
 	}

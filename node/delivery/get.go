@@ -78,6 +78,10 @@ func (n *Node) getAt(ctx context.Context, c Client, q *api.GetRequest) (*api.Del
 		return value, nil
 	}
 
+	if err := n.checkTwins(q.Topic); err != nil {
+		return nil, err
+	}
+
 	at := opened.Opened.UntilSeq
 	if gap == nil {
 		text := fmt.Sprintf("topic %q had no message as of seq %d, or was deleted", q.Topic, at)

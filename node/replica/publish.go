@@ -150,6 +150,7 @@ type findings struct {
 	claimsPublisher bool    // the client has set the header that only the cluster may set
 	// uncomposed has the topics that must exist already, because their names aren't topic.Composed.
 	uncomposed []string
+	topics     [][]byte // of the batch, including its registers
 }
 
 // check applies the rules that don't depend on the state of the cluster.
@@ -170,8 +171,7 @@ func check(batch []byte) (found findings, err error) {
 		if err := validate(string(name)); err != nil {
 			return found, err
 		}
-		// The names of registers and dead letters are made from those of groups and topics that exist.
-		if !topic.Composed(name) && !message.IsRegister(name) && !message.HasLetters(string(name)) {
+		if !topic.Composed(name) && !isDerived(name) {
 			found.uncomposed = append(found.uncomposed, string(name))
 		}
 	}
@@ -192,7 +192,44 @@ func check(batch []byte) (found findings, err error) {
 	}
 
 	found.claimsPublisher = b.ClaimsPublisher()
+	found.topics = b.Topics
 	return found, nil
+}
+
+// isDerived reports whether a name can be new in any spelling. The names of registers and dead letters are made from
+// those of groups and topics that exist.
+func isDerived(name []byte) bool { return message.IsRegister(name) || message.HasLetters(string(name)) }
+
+// checkSpelling refuses a new topic whose name isn't composed, or exists in another spelling.
+func (r *Replica) checkSpelling(found findings) error {
+	for _, name := range found.uncomposed {
+		if r.fsm.LastSeqOf(name) == 0 {
+			return topic.NotComposed(name)
+		}
+	}
+
+	if r.fsm.Topics().MayHaveUncomposed() {
+		for _, name := range found.topics {
+			if !r.fsm.Topics().MayMiss(string(name)) || isDerived(name) {
+				continue
+			}
+			if err := r.CheckTwins(string(name)); err != nil {
+				return err
+			}
+		}
+	}
+	return nil
+}
+
+// CheckTwins returns an error if a topic has no messages on this node, but another spelling of its name has some. It
+// wraps topic.ErrTopic.
+func (r *Replica) CheckTwins(name string) error {
+	for _, twin := range r.fsm.Topics().Twins(name) {
+		if r.fsm.LastSeqOf(twin) != 0 && r.fsm.LastSeqOf(name) == 0 {
+			return topic.HasTwin(name, twin)
+		}
+	}
+	return nil
 }
 
 // propose gives a batch to Raft if this leader has the capacity for it, and its token is still valid.
@@ -203,11 +240,9 @@ func (r *Replica) propose(
 		done(nil, fmt.Errorf("%w: %w", ErrInvalid, newPayloadError(found.largest, limit)))
 		return
 	}
-	for _, name := range found.uncomposed {
-		if r.fsm.LastSeqOf(name) == 0 {
-			done(nil, fmt.Errorf("%w: %w", ErrInvalid, topic.NotComposed(name)))
-			return
-		}
+	if err := r.checkSpelling(found); err != nil {
+		done(nil, fmt.Errorf("%w: %w", ErrInvalid, err))
+		return
 	}
 
 	// Raft would refuse the batch, too. But full disks also stall merges and memtables, and the client needs the cause.

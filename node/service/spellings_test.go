@@ -1,13 +1,16 @@
 package service
 
 import (
+	"errors"
 	"slices"
+	"strconv"
 	"strings"
 	"testing"
 
 	"chorale/api"
 	"chorale/internal/message"
 	"chorale/internal/must"
+	"chorale/node/status"
 	"chorale/raftfsm"
 )
 
@@ -42,6 +45,91 @@ func TestNewNamesAreComposed(t *testing.T) {
 		if err := r.sendTo(name); kindOf(err) != Invalid || !strings.Contains(err.Error(), "NFC") {
 			t.Errorf("%+q: %v", name, err)
 		}
+	}
+}
+
+// usesOfName returns the outcome of each call that could take a topic for empty. The last one publishes to it.
+func (r *rig) usesOfName(s *Caller, name string) map[string]error {
+	ctx, filters := r.t.Context(), []string{name}
+	read := &api.SubscribeRequest{Filters: filters, UntilTip: true}
+	now := &api.Moment{At: &api.Moment_Seq{Seq: r.State().End()}}
+	return map[string]error{
+		"load":      errorOf(Load.Do(ctx, s, &api.LoadRequest{Topic: name})),
+		"get":       errorOf(Get.Do(ctx, s, &api.GetRequest{Topic: name})),
+		"get at":    errorOf(Get.Do(ctx, s, &api.GetRequest{Topic: name, At: now})),
+		"subscribe": Subscribe.Do(ctx, s, read, func(*api.Frame) error { return nil }),
+		"read":      Read.Do(ctx, s, read, func(*api.ReadResponse) error { return nil }),
+		"send":      errorOf(Send.Do(ctx, s, &api.SendRequest{Messages: []*api.Message{{Topic: name}}})),
+	}
+}
+
+func TestNoTwinIsOverlooked(t *testing.T) {
+	r := newRig(t, true)
+	for _, pair := range [][2]string{
+		{composed, decomposed}, {decomposed, composed}, {mixed, decomposed}, {mixed, composed}, {"\u212a", "K"},
+	} {
+		stored, asked := "a/"+pair[0], "a/"+pair[1]
+		r.storeUnchecked(stored)
+		for use, err := range r.usesOfName(r.root, asked) {
+			if kindOf(err) != Invalid || !strings.Contains(err.Error(), strconv.QuoteToASCII(asked)) {
+				t.Errorf("%s of %+q beside %+q: %v", use, asked, stored, err)
+			}
+		}
+		must.Equal(t, r.State().LastSeqOf(asked), 0)
+
+		// Each of two stored twins can be used.
+		r.storeUnchecked(asked)
+		for _, name := range []string{stored, asked} {
+			for use, err := range r.usesOfName(r.root, name) {
+				if err != nil {
+					t.Errorf("%s of the stored %+q: %v", use, name, err)
+				}
+			}
+		}
+		r.remove("a/**", false)
+	}
+
+	// A deleted topic frees its name.
+	must.OK(t, r.sendTo("a/"+composed))
+}
+
+func TestSubtreesInTwoSpellings(t *testing.T) {
+	r := newRig(t, true)
+	reader := r.token(r.root, "reader", &api.Rights{Subscribe: []string{"a/" + composed + "/**"}})
+	old, normalized := "a/"+decomposed+"/**", "a/"+composed+"/**"
+	uses := func(filters ...string) []error {
+		_, readErr := r.drain(&api.SubscribeRequest{Filters: filters, UntilTip: true})
+		group := &api.GroupConfig{Name: "g/" + strconv.Itoa(len(filters)), Filters: filters}
+		return []error{readErr, errorOf(CreateGroup.Do(t.Context(), r.root, group))}
+	}
+
+	r.storeUnchecked("a/" + decomposed + "/old")
+	must.OK(t, r.sendTo("a/"+composed+"/new"))
+	for filter, other := range map[string]string{
+		old: normalized, normalized: old, "*/" + composed + "/*": "*/" + decomposed + "/*",
+	} {
+		for _, err := range uses(filter) {
+			if kindOf(err) != Invalid || !strings.Contains(err.Error(), "add the filter "+strconv.QuoteToASCII(other)) {
+				t.Errorf("%+q: %v", filter, err)
+			}
+		}
+	}
+	must.OK(t, errors.Join(slices.Concat(uses(old, normalized), uses("a/**"))...))
+
+	if text := r.problem(r.root, status.KindUncomposedNames); !strings.Contains(text, `Zoe\u0308`) {
+		t.Errorf("the status says %q", text)
+	}
+	must.Equal(t, r.problem(reader, status.KindUncomposedNames), "")
+	r.remove("a/*/old", false)
+	must.Equal(t, r.problem(r.root, status.KindUncomposedNames), "")
+	must.Get(r.drain(&api.SubscribeRequest{Filters: []string{normalized}, UntilTip: true}))
+}
+
+func TestErasureNamesEncodedSpelling(t *testing.T) {
+	r := newRig(t, true)
+	r.storeUnchecked("a/Zo\u00eb/x", "a/Zoe%CC%88/x", "a/Zoe%CC/x")
+	if warning := r.remove("a/Zo\u00eb/**", true).GetWarning(); !strings.Contains(warning, `readable: "a/Zoe%CC%88/x". `) {
+		t.Errorf("got the warning %q", warning)
 	}
 }
 

@@ -38,8 +38,9 @@ func (s *Caller) lookalikeWarning(filter string) *string {
 		}
 		names = append(names, strconv.QuoteToASCII(name))
 	}
-	return warnUnless(names == nil, "%+q doesn't match topics that differ from it only in blanks or invisible "+
-		"characters, so they stay readable: %s. To remove them, use their exact names", filter, strings.Join(names, ", "))
+	return warnUnless(names == nil, "%+q doesn't match topics that differ from it only in blanks, invisible "+
+		"characters or percent-encoding, so they stay readable: %s. To remove them, use their exact names",
+		filter, strings.Join(names, ", "))
 }
 
 // scopeWarning judges what the filter of a deletion matches. People expect a name to include the topics below it, as a
