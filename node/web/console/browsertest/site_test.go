@@ -24,13 +24,6 @@ const (
 	publicProxy  = "../../../../deploy/proxy/public.conf"
 )
 
-// keepConnections is an edit of publicProxy, with which nginx doesn't close the browser's connection during the test.
-//
-// By default, nginx ends an HTTP/2 connection with GOAWAY after 1,000 requests. Chromium repeats most requests that
-// this interrupts, but sometimes one fails with ERR_FAILED, or hangs. For a module, the page's script then never runs.
-// Each page takes about 40 requests, so the test would reach the limit in the middle of a page.
-var keepConnections = []string{"server_name ", "keepalive_requests 1000000; server_name "}
-
 // publicSite is a browser that shows the page from the README of the TypeScript client, behind nginx.
 type publicSite struct {
 	*browser
@@ -44,7 +37,7 @@ func TestPublicSite(t *testing.T) {
 	requireChat(t)
 	s := &publicSite{cluster: startEmptyCluster(t)}
 	application := startApplication(t, s.cluster)
-	edits := append([]string{"http://127.0.0.1:3000", application}, keepConnections...)
+	edits := []string{"http://127.0.0.1:3000", application}
 	http2 := procstest.StartProxy(t, s.cluster.Cluster, publicProxy, edits...)
 	http1 := procstest.StartProxy(t, s.cluster.Cluster, publicProxy, append(edits, " http2", "")...)
 
