@@ -1,6 +1,7 @@
 package api
 
 import (
+	"encoding/base64"
 	"strings"
 	"time"
 
@@ -89,6 +90,7 @@ func value(f protoreflect.FieldDescriptor, v protoreflect.Value) any {
 const publisherHeader = "chorale-publisher"
 
 // DeliveryJSON is the JSON form of a stored message. Bytes that aren't UTF-8 are in the fields that end with _base64.
+// So is a payload that is TooLongAsText.
 type DeliveryJSON struct {
 	Seq           uint64       `json:"seq"`
 	Prev          uint64       `json:"prev"`
@@ -118,6 +120,10 @@ func (m *Delivery) JSON() *DeliveryJSON {
 		Payload: textUnless(m.Payload, &m.Text), PayloadBase64: m.Payload,
 		Stale: m.Stale, Position: m.Position, Appeared: m.Appeared,
 	}
+	if TooLongAsText(m.Text) {
+		d.Payload, d.PayloadBase64 = nil, []byte(m.Text)
+	}
+
 	for _, h := range m.Headers {
 		d.Headers = append(d.Headers, HeaderJSON{
 			Key: h.Key, KeyBase64: h.BinaryKey, Value: textUnless(h.Value, &h.Text), ValueBase64: h.Value,
@@ -127,6 +133,29 @@ func (m *Delivery) JSON() *DeliveryJSON {
 		}
 	}
 	return d
+}
+
+// TooLongAsText reports whether JSON has a payload in base64 although it is UTF-8. That applies if its escaped text
+// would be longer than 8 MiB, and longer than base64. For example, 16 MiB of zeros would take 96 MiB (\u0000), which is
+// more than a node lets a response have, or a client a frame. No payload of up to 1 MiB is too long.
+func TooLongAsText[T string | []byte](payload T) bool {
+	const maxTextBytes, longestEscape = 8 << 20, len(`\u0000`)
+	if len(payload)*longestEscape <= maxTextBytes {
+		return false
+	}
+
+	escaped := len(payload)
+	for i := range len(payload) {
+		switch c := payload[i]; {
+		case c == '"', c == '\\', c == '\b', c == '\f', c == '\n', c == '\r', c == '\t':
+			escaped++
+		case c < ' ':
+			escaped += longestEscape - 1
+		case c&^1 == 0xa8 && i >= 2 && payload[i-2] == 0xe2 && payload[i-1] == 0x80: // U+2028 or U+2029
+			escaped += longestEscape - len("\u2028")
+		}
+	}
+	return escaped > max(maxTextBytes, base64.StdEncoding.EncodedLen(len(payload)))
 }
 
 // textUnless returns nil if a value has a binary form, so that the JSON has only one of the two fields.

@@ -4,6 +4,7 @@ import (
 	"encoding/json"
 	"math"
 	"regexp"
+	"strings"
 	"testing"
 	"time"
 
@@ -86,4 +87,27 @@ func TestProtoFiles(t *testing.T) {
 		}
 		return true
 	})
+}
+
+func TestTooLongAsText(t *testing.T) {
+	for _, c := range []struct {
+		piece string
+		bytes int
+		want  bool
+	}{
+		{"\x00", 1 << 20, false}, // no payload within the default limit
+		{"\x00", 8 << 20 / 6, false},
+		{"\x00", 8<<20/6 + 1, true},
+		{"\n", 4 << 20, false},
+		{`"`, 4<<20 + 1, true},
+		{"\u2028", 6 << 20, true},
+		{"è", 16 << 20, false},
+		{`{"name":"Chorale"},`, 16 << 20, false}, // base64 would be longer
+	} {
+		text := strings.Repeat(c.piece, c.bytes/len(c.piece))
+		d := (&Delivery{Text: text}).JSON()
+		if inBase64 := string(d.PayloadBase64) == text; inBase64 != c.want || inBase64 != (d.Payload == nil) {
+			t.Errorf("%d bytes of %q are in base64: %v", c.bytes, c.piece, inBase64)
+		}
+	}
 }

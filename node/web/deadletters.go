@@ -39,6 +39,6 @@ func (x *exchange) changeLetters(call *service.Unary[api.DeadLettersRequest, api
 // addRetry adds the event that asks a member of the group to handle a dead letter again.
 // It writes to the member's open response of /v1/join. The member names the letter and the lease in its commit.
 func (w *eventWriter) addRetry(r *api.Retry) {
-	fields := map[string]any{"letter": r.Letter, "input": w.messageJSON(r.Input)}
+	fields := map[string]any{"letter": r.Letter, "input": r.Input.JSON()}
 	w.addObject("retry", ofLease{Slot: r.Slot, Lease: r.Lease}.with(fields))
 }

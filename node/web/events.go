@@ -157,7 +157,7 @@ func (w *eventWriter) addMessage(m *api.Delivery) {
 	w.count++
 	w.moveBeyond(m.Seq, m.Position)
 
-	fields := w.messageJSON(m)
+	fields := m.JSON()
 	fields.Position = ""
 	w.add("message", messageEvent{"message", fields})
 	if m.Position != "" {

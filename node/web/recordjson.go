@@ -6,6 +6,7 @@ import (
 	"time"
 	"unicode/utf8"
 
+	"chorale/api"
 	"chorale/internal/message"
 )
 
@@ -50,10 +51,10 @@ func appendHeaders(dst []byte, r message.Record) []byte {
 	return dst
 }
 
-// appendTextOrBase64 appends a field. If the value isn't UTF-8, the name gets the suffix _base64.
+// appendTextOrBase64 appends a field. If the value can't be text, the name gets the suffix _base64.
 func appendTextOrBase64(dst []byte, name string, value []byte) []byte {
 	dst = append(append(dst, '"'), name...)
-	if utf8.Valid(value) {
+	if utf8.Valid(value) && !api.TooLongAsText(value) {
 		return appendText(append(dst, `":`...), value)
 	}
 	return append(base64.StdEncoding.AppendEncode(append(dst, `_base64":"`...), value), '"')
