@@ -1,8 +1,10 @@
 package rpc
 
 import (
+	"cmp"
 	"context"
 
+	"chorale/api"
 	"chorale/node/admission/budget"
 
 	"google.golang.org/grpc"
@@ -27,7 +29,11 @@ func countingOptions(inner credentials.TransportCredentials) []grpc.ServerOption
 	begin := func(ctx context.Context, call *tap.Info) (context.Context, error) {
 		return budget.Begin(ctx, call.Header, isPublic(call.FullMethodName))
 	}
-	return []grpc.ServerOption{grpc.Creds(budget.Credentials(inner)), grpc.InTapHandle(begin)}
+	return []grpc.ServerOption{
+		grpc.Creds(budget.Credentials(inner)),
+		grpc.InTapHandle(begin),
+		grpc.StaticStreamWindowSize(budget.StreamWindowBytes),
+	}
 }
 
 // isPublic reports whether a method needs no credentials. Those are the health checks, which don't reach the service.
@@ -59,15 +65,24 @@ func (s *Server) runCounted(ctx context.Context, method string, handle func(in *
 	return toStatus(s.service.Guard(method, func() error { return handle(in) }))
 }
 
-// receive decodes the next request into m.
-func (c *counted) receive(decode func(any) error, m any) error {
+// receive waits for the turn of the next request, and decodes it into m.
+func (c *counted) receive(ctx context.Context, decode func(any) error, m any) error {
 	c.call.Processed()
+	if err := c.call.AwaitRequest(ctx, !isBatch(m)); err != nil {
+		return status.FromContextError(cmp.Or(ctx.Err(), context.Canceled)).Err() // or else the connection is closed
+	}
+
 	c.message = m
 	defer func() { c.message = nil }()
 	if err := decode(c); err != nil {
 		return err
 	}
 	return c.refusal
+}
+
+func isBatch(request any) bool {
+	_, ok := request.(*api.BatchFrame)
+	return ok
 }
 
 // countingRegistrar is a grpc.ServiceRegistrar that counts unary calls. An interceptor would run too late for that,
@@ -89,7 +104,7 @@ func (s *Server) countUnary(method string, handle grpc.MethodHandler) grpc.Metho
 		growStack(0)
 		out := &counted{call: budget.OfRPC(ctx)}
 		err := s.runCounted(ctx, method, func(in *counted) (err error) {
-			out.message, err = handle(impl, ctx, func(q any) error { return in.receive(decode, q) }, next)
+			out.message, err = handle(impl, ctx, func(q any) error { return in.receive(ctx, decode, q) }, next)
 			return err
 		})
 		return out, err
@@ -120,7 +135,15 @@ type countedStream struct {
 	out counted
 }
 
-func (c *countedStream) RecvMsg(m any) error { return c.in.receive(c.ServerStream.RecvMsg, m) }
+// RecvMsg ends the turn of a request at once, because a stream can last for days. The exception is a batch of Publish,
+// whose turn lasts until it is stored.
+func (c *countedStream) RecvMsg(m any) error {
+	err := c.in.receive(c.Context(), c.ServerStream.RecvMsg, m)
+	if !isBatch(m) {
+		c.in.call.Turn().End()
+	}
+	return err
+}
 
 func (c *countedStream) SendMsg(m any) error {
 	c.out.message = m

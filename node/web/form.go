@@ -34,6 +34,7 @@ func (x *exchange) parseForm() error {
 		return err
 	}
 	http.NewResponseController(x.w).SetReadDeadline(time.Time{}) // the response can last longer than readLimit
+	budget.OfRequest(x.r).Turn().End()
 
 	form := string(body)
 	filterBytes := 0

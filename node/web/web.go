@@ -6,6 +6,7 @@ package web
 import (
 	"cmp"
 	"context"
+	"errors"
 	"io"
 	"net/http"
 	"net/url"
@@ -30,6 +31,8 @@ const (
 	readLimit  = time.Minute      // for the body of a request
 	writeLimit = time.Minute      // for a response, or one batch of a subscription
 	callLimit  = 30 * time.Second // for a unary call
+	// turnLimit is for the wait of a body that hasn't been sent; see awaitTurn. The client libraries wait for 36 s.
+	turnLimit = 20 * time.Second
 	// halfCloseLimit is how long a request continues after the client has closed its side of the connection.
 	halfCloseLimit = 5 * time.Second
 	halfClosePoll  = 20 * time.Millisecond
@@ -198,10 +201,41 @@ func (x *exchange) hasBody() bool {
 
 // context returns the context for a call.
 func (x *exchange) context() context.Context {
-	if slices.ContainsFunc(x.r.Header.Values("Prefer"), noWait.MatchString) {
+	if x.waitsItself() {
 		return quota.WithShortWait(x.r.Context())
 	}
 	return x.r.Context()
+}
+
+// awaitTurn waits until the node has memory for the body. That time doesn't count toward readLimit.
+//
+// A client would take a very long wait for an outage. So it is told to ask again, if it is prepared for that, and if
+// it holds back its body, so that nothing is sent twice.
+func (x *exchange) awaitTurn(turn func(context.Context) error) error {
+	control := http.NewResponseController(x.w)
+	control.SetReadDeadline(time.Time{})
+	defer func() { control.SetReadDeadline(time.Now().Add(readLimit)) }()
+
+	if x.r.Header.Get("Expect") == "" || !x.waitsItself() {
+		return turn(x.r.Context())
+	}
+
+	limited := wait.WithDeadline(x.r.Context(), time.Now().Add(turnLimit))
+	defer limited.Stop()
+	if err := turn(limited); !errors.Is(err, context.DeadlineExceeded) {
+		return err
+	}
+	return errNoTurn
+}
+
+var errNoTurn = &problem{
+	status: http.StatusTooManyRequests, Code: api.ReasonQuota, Retry: true, RetryAfter: quota.ShortWait.Seconds(),
+	Message: "this node is busy with other large requests, and hasn't read this one: send it again",
+}
+
+// waitsItself reports whether the client prefers a refusal with a time to retry to a long wait.
+func (x *exchange) waitsItself() bool {
+	return slices.ContainsFunc(x.r.Header.Values("Prefer"), noWait.MatchString)
 }
 
 // noWait matches a Prefer header (RFC 7240) of a client that waits for quotas on its own side.

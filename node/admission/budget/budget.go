@@ -34,8 +34,12 @@ const maxShareBytes = 256 << 20
 // unauthenticatedBytes is what all unauthenticated callers may hold together.
 func (l Limits) unauthenticatedBytes() int64 { return min(l.Bytes/2, maxShareBytes) }
 
-// bufferBytes is how many bytes a tenant may have unsent, and how many unread, before its calls wait.
+// bufferBytes is how many bytes a tenant may have unsent before its calls wait.
 func (l Limits) bufferBytes() int64 { return min(l.Bytes/4, maxShareBytes) }
+
+// responseBytes limits the charge for one response. Otherwise a small node would close the connection of each client
+// that reads its largest message. Such a response still makes the tenant's other reads wait.
+func (l Limits) responseBytes(estimate int64) int64 { return min(estimate, l.bufferBytes()) }
 
 // Unauthenticated callers together may use workShare of the processors. While they are idle, they save up for
 // workBurst. A longer burst would fill the scheduler's queues, and Raft's heartbeats would wait behind it.
@@ -54,6 +58,9 @@ type Budget struct {
 	charged                atomic.Int64 // bytes of all owners but the other nodes
 	unauthenticated, peers *account
 	users                  userCalls
+
+	intake       intake
+	extraWindows atomic.Int64 // bytes; see Limits.extraWindowBytes
 
 	// These throttles are for unauthenticated callers. Those from a familiar host begin at regulars. So a flood from many
 	// addresses doesn't delay other nodes and regular clients when they reconnect.
@@ -115,8 +122,8 @@ func (c *charges) add(d charges) {
 
 // account is what a tenant holds, or all unauthenticated callers, or all other nodes.
 type account struct {
-	total, unsent, unread atomic.Int64 // unsent includes what is reserved
-	largest               atomic.Int64 // the bytes of the largest recent response; each sweep takes an eighth off
+	total, unsent atomic.Int64 // unsent includes what is reserved
+	largest       atomic.Int64 // the bytes of the largest recent response; each sweep takes an eighth off
 
 	// Calls that wait in Reserve take turns. The one that has the permit waits for sentSignal.
 	waiting    atomic.Int64
@@ -155,9 +162,6 @@ func (b *Budget) book(a *account, d charges) {
 
 	b.charged.Add(d.total)
 	a.total.Add(d.total)
-	if d.unread != 0 {
-		a.unread.Add(d.unread)
-	}
 	if unsent := d.unsent + d.reserved; unsent != 0 {
 		a.unsent.Add(unsent)
 		if unsent < 0 && a.waiting.Load() > 0 {

@@ -300,8 +300,8 @@ func TestFramesAreFollowed(t *testing.T) {
 		k.Identify(&Owner{})
 		write(&s.in)
 		read()
-		if c.backlog != len(sizes) || c.charged.unread < int64(len(all)) {
-			t.Fatalf("%d messages and %d bytes have arrived", c.backlog, c.charged.unread)
+		if len(k.arrived) != len(sizes) || c.charged.unread < int64(len(all)) {
+			t.Fatalf("%d messages and %d bytes have arrived", len(k.arrived), c.charged.unread)
 		}
 		for range sizes {
 			k.Decoding(0)
@@ -312,7 +312,7 @@ func TestFramesAreFollowed(t *testing.T) {
 		for part := range slices.Chunk(out.Bytes(), step) {
 			conn.Write(part)
 		}
-		if s := b.Status(); s.UnsentBytes != 0 || c.backlog != 0 || s.Calls != 1 {
+		if s := b.Status(); s.UnsentBytes != 0 || len(k.arrived) != 0 || s.Calls != 1 {
 			t.Fatalf("%+v", s)
 		}
 		http2.NewFramer(conn, nil).WriteRSTStream(1, 0)

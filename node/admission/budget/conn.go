@@ -41,11 +41,10 @@ type Conn struct {
 	charged charges
 
 	calls map[*Call]struct{}
-	// The calls that are not identified, that are public, and the messages that have arrived but that
-	// no handler has taken.
-	unidentified, public, backlog int
-	spoke                         bool  // the caller has sent something
-	preamble                      int64 // estimated bytes for a handshake or headers, while there is no call
+	// The calls that are not identified, and those that are public.
+	unidentified, public int
+	spoke                bool  // the caller has sent something
+	preamble             int64 // estimated bytes for a handshake or headers, while there is no call
 
 	unpaid int64 // bytes that were read, but not paid for
 	// credit is processor time that the connection has paid for, but not used. If it is negative, the next read pays.

@@ -252,7 +252,10 @@ func (c *Conn) sweep() (why Reason) {
 	for k := range c.calls {
 		unsent := k.charged.unsent > 0
 		k.unsentFor = count(k.unsentFor, unsent)
-		k.partialFor = count(k.partialFor, k.partial > 0)
+		mayContinue := k.window.allowed-k.received >= maxFrameBytes // otherwise the caller waits for this node
+		k.partialFor = count(k.partialFor, k.partial > 0 && mayContinue)
+		k.window.recent /= 2
+		k.turn.checkSender()
 
 		// A call that only waits for this node may finish. It may be the one that has replaced the secret.
 		waitsForCaller := unsent || (k.open && k.expected)

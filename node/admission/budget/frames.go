@@ -26,6 +26,15 @@ type frameVisitor interface {
 	endFrame(http2.FrameHeader)
 }
 
+func parseFrameHead(head []byte) http2.FrameHeader {
+	return http2.FrameHeader{
+		Length:   binary.BigEndian.Uint32(head) >> 8,
+		Type:     http2.FrameType(head[3]),
+		Flags:    http2.Flags(head[4]),
+		StreamID: binary.BigEndian.Uint32(head[5:]) &^ (1 << 31),
+	}
+}
+
 // rest returns how many bytes complete the current head or payload.
 func (f *frames) rest() int {
 	if f.have < frameHeadBytes {
@@ -45,12 +54,7 @@ func (f *frames) scan(b []byte, v frameVisitor) {
 				return
 			}
 
-			f.FrameHeader = http2.FrameHeader{
-				Length:   binary.BigEndian.Uint32(f.head[:]) >> 8,
-				Type:     http2.FrameType(f.head[3]),
-				Flags:    http2.Flags(f.head[4]),
-				StreamID: binary.BigEndian.Uint32(f.head[5:]) &^ (1 << 31),
-			}
+			f.FrameHeader = parseFrameHead(f.head[:])
 			f.left = int(f.Length)
 			f.padding = 0
 			if f.Flags.Has(http2.FlagDataPadded) {
@@ -82,6 +86,9 @@ type messages struct {
 	left int64 // bytes of the message
 }
 
+// length returns the length of the current or the last message. Its head must be complete.
+func (m *messages) length() int64 { return int64(binary.BigEndian.Uint32(m.head[1:])) }
+
 // next consumes bytes up to the end of the current message. It returns how many, and whether the message is now whole.
 func (m *messages) next(b []byte) (n int, whole bool) {
 	if m.have < messageHeadBytes {
@@ -90,7 +97,7 @@ func (m *messages) next(b []byte) (n int, whole bool) {
 		if m.have < messageHeadBytes {
 			return n, false
 		}
-		m.left = int64(binary.BigEndian.Uint32(m.head[1:]))
+		m.left = m.length()
 	}
 
 	body := min(int64(len(b)-n), m.left)

@@ -15,7 +15,7 @@ import (
 // handler has returned. So the budget watches the frames that pass between gRPC and TLS.
 //
 // A request is charged as "unread" from its first byte until the handler decodes it. A response is charged as "unsent"
-// from Call.Sending until its last byte is written. If too much is unread, the connection isn't read (backpressure).
+// from Call.Sending until its last byte is written. windows.go limits how much can be unread.
 
 const (
 	// MaxPublicCalls limits the open calls of one connection that need no credentials, and MaxPublicBytes
@@ -29,7 +29,8 @@ const (
 )
 
 // Credentials wraps the credentials of a gRPC server, so that the calls on connections from Budget.Add are counted. The
-// server must also call Begin from its tap handle, and report its messages with Call.Decoding and Call.Sending.
+// server must have StreamWindowBytes, call Begin from its tap handle, ask Call.AwaitRequest before it receives, and
+// report its messages with Call.Decoding and Call.Sending.
 func Credentials(inner credentials.TransportCredentials) credentials.TransportCredentials {
 	return watchingCredentials{inner}
 }
@@ -43,7 +44,7 @@ func (w watchingCredentials) Clone() credentials.TransportCredentials { return w
 func (w watchingCredentials) ServerHandshake(raw net.Conn) (net.Conn, credentials.AuthInfo, error) {
 	conn, info, err := w.TransportCredentials.ServerHandshake(raw)
 	if c := Of(raw.RemoteAddr()); c != nil && err == nil {
-		s := &streams{conn: c, open: map[uint32]*Call{}}
+		s := &streams{conn: c, open: map[uint32]*Call{}, writer: newWindowWriter(conn)}
 		conn = &watchedConn{
 			Conn: conn, preface: len(http2.ClientPreface), in: incoming{streams: s}, out: outgoing{streams: s},
 		}
@@ -99,8 +100,6 @@ func (k *Call) Decoding(bytes int64) error {
 	var wire int64
 	if len(k.arrived) > 0 {
 		wire, k.arrived = pop(k.arrived)
-		c.backlog--
-		c.changed.Notify()
 	}
 	k.request += wire + bytes
 	k.add(charges{total: bytes, unread: -wire})
@@ -123,6 +122,7 @@ func (k *Call) Sending(bytes int64) {
 	if k == nil {
 		return
 	}
+	bytes = k.conn.budget.limits.responseBytes(bytes)
 	k.conn.mu.Lock()
 	if k.open {
 		k.sending = append(k.sending, bytes)
@@ -198,7 +198,7 @@ func (w *watchedConn) Write(b []byte) (int, error) {
 	c.park(writeBufferBytes + int64(len(b))) // TLS makes a copy
 	c.mu.Unlock()
 
-	n, err := w.Conn.Write(b)
+	n, err := w.out.writer.Write(b)
 
 	c.mu.Lock()
 	c.add(charges{total: -c.parkedBytes, unsent: -c.parkedBytes})
@@ -213,6 +213,8 @@ type streams struct {
 	conn *Conn
 	open map[uint32]*Call
 	last uint32 // the highest ID so far
+
+	writer *windowWriter // has its own lock
 }
 
 func (s *streams) close(id uint32) {
@@ -247,13 +249,14 @@ func (in *incoming) mustPause() bool {
 	case k != nil && !k.identified && k.charged.unread > maxUnidentifiedBytes:
 		return betweenFrames
 	}
-	return betweenFrames && c.backlog > 0 && c.account.unread.Load() >= c.budget.limits.bufferBytes()
+	return false
 }
 
 func (in *incoming) beginFrame(h http2.FrameHeader) {
 	c := in.conn
 	if h.Type == http2.FrameHeaders && h.StreamID > in.last && !c.closed {
 		c.newest = c.begin()
+		c.newest.window = window{writer: in.writer, stream: h.StreamID, allowed: baseWindowBytes}
 		in.open[h.StreamID] = c.newest
 		in.last = h.StreamID
 	}
@@ -262,6 +265,7 @@ func (in *incoming) beginFrame(h http2.FrameHeader) {
 	if h.Type != http2.FrameData {
 		c.park(fieldBytes) // gRPC queues most frames for the goroutine that writes
 	} else if in.call != nil && in.call.open {
+		in.call.received += int64(h.Length)
 		in.call.arriving(frameSlack(int64(h.Length)))
 	}
 }
@@ -285,15 +289,20 @@ func (k *Call) arriving(bytes int64) {
 func (in *incoming) data(b []byte) {
 	k := in.call
 	for k != nil && k.open && len(b) > 0 {
+		lackedHead := k.in.have < messageHeadBytes
 		n, whole := k.in.next(b)
 		b = b[n:]
 		k.partialFor = 0
 		k.arriving(int64(n))
+		if lackedHead && (whole || k.in.have == messageHeadBytes) {
+			k.window.announced = append(k.window.announced, k.in.length())
+			k.window.notify()
+		}
 		if whole {
 			k.arriving(fieldBytes)
 			k.arrived = append(k.arrived, k.partial)
 			k.partial = 0
-			in.conn.backlog++
+			k.turn.arrived()
 		}
 		if k.public && k.in.left+k.charged.unread > MaxPublicBytes {
 			in.oversized = true
@@ -302,10 +311,16 @@ func (in *incoming) data(b []byte) {
 }
 
 func (in *incoming) endFrame(h http2.FrameHeader) {
+	k := in.call
+	if k != nil && h.Type == http2.FrameData && h.Flags.Has(http2.FlagDataPadded) {
+		k.window.admitted += 1 + int64(in.padding) // it uses up the window, as does the byte with its length
+	}
+
 	if h.Type == http2.FrameRSTStream {
 		in.close(h.StreamID)
-	} else if in.call != nil && endsStream(h) {
-		in.call.expected = false
+	} else if k != nil && endsStream(h) {
+		k.expected = false
+		k.window.notify()
 	}
 }
 

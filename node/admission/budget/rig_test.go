@@ -59,6 +59,10 @@ func runWithin(t *testing.T, budgetBytes int64, test func(*rig)) {
 	if testing.Short() {
 		t.Skip("it collects garbage thousands of times")
 	}
+	start(t, budgetBytes, test)
+}
+
+func start(t *testing.T, budgetBytes int64, test func(*rig)) {
 	synctest.Test(t, func(t *testing.T) {
 		t.Cleanup(func() { time.Sleep(time.Minute) }) // for timers
 		log := hclog.NewNullLogger()
