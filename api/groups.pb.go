@@ -1012,6 +1012,9 @@ type JoinGroupRequest struct {
 	KeepLayout bool `protobuf:"varint,11,opt,name=keep_layout,json=keepLayout,proto3" json:"keep_layout,omitempty"`
 	// Set this when you join again. A group that was deleted meanwhile is then not created.
 	Again bool `protobuf:"varint,12,opt,name=again,proto3" json:"again,omitempty"`
+	// A member with one thread joins again with this while its handler hangs in that slot. Its other slots go to members
+	// that can work, until it joins again without this field. It has no effect below feature level 2.
+	OnlySlot *uint32 `protobuf:"varint,13,opt,name=only_slot,json=onlySlot,proto3,oneof" json:"only_slot,omitempty"`
 	// The topic below which the member stores dead letters, with at most 200 bytes. The caller must be allowed to publish to
 	// that subtree, and the group must not read the letters. Experimental.
 	DeadLetter    string `protobuf:"bytes,20,opt,name=dead_letter,json=deadLetter,proto3" json:"dead_letter,omitempty"`
@@ -1131,6 +1134,13 @@ func (x *JoinGroupRequest) GetAgain() bool {
 		return x.Again
 	}
 	return false
+}
+
+func (x *JoinGroupRequest) GetOnlySlot() uint32 {
+	if x != nil && x.OnlySlot != nil {
+		return *x.OnlySlot
+	}
+	return 0
 }
 
 func (x *JoinGroupRequest) GetDeadLetter() string {
@@ -2274,7 +2284,7 @@ const file_chorale_v1_groups_proto_rawDesc = "" +
 	"\anode_id\x18\x03 \x01(\tR\x06nodeId\x122\n" +
 	"\x06joined\x18\x04 \x01(\v2\x1a.google.protobuf.TimestampR\x06joined\x12\x14\n" +
 	"\x05slots\x18\x05 \x03(\rR\x05slots\x12\x18\n" +
-	"\adiffers\x18\x06 \x01(\bR\adiffers\"\xa7\x04\n" +
+	"\adiffers\x18\x06 \x01(\bR\adiffers\"\xd7\x04\n" +
 	"\x10JoinGroupRequest\x12-\n" +
 	"\x05group\x18\x01 \x01(\v2\x17.chorale.v1.GroupConfigR\x05group\x12\x1f\n" +
 	"\vmember_name\x18\x02 \x01(\tR\n" +
@@ -2291,12 +2301,15 @@ const file_chorale_v1_groups_proto_rawDesc = "" +
 	" \x01(\bR\tdeletions\x12\x1f\n" +
 	"\vkeep_layout\x18\v \x01(\bR\n" +
 	"keepLayout\x12\x14\n" +
-	"\x05again\x18\f \x01(\bR\x05again\x12\x1f\n" +
+	"\x05again\x18\f \x01(\bR\x05again\x12 \n" +
+	"\tonly_slot\x18\r \x01(\rH\x00R\bonlySlot\x88\x01\x01\x12\x1f\n" +
 	"\vdead_letter\x18\x14 \x01(\tR\n" +
 	"deadLetter\x1a9\n" +
 	"\vLeasesEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\rR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\x04R\x05value:\x028\x01\"\xf9\x01\n" +
+	"\x05value\x18\x02 \x01(\x04R\x05value:\x028\x01B\f\n" +
+	"\n" +
+	"_only_slot\"\xf9\x01\n" +
 	"\x11JoinGroupResponse\x12*\n" +
 	"\x06joined\x18\x01 \x01(\v2\x12.chorale.v1.JoinedR\x06joined\x12+\n" +
 	"\x05event\x18\x02 \x01(\v2\x15.chorale.v1.SlotEventR\x05event\x126\n" +
@@ -2550,6 +2563,7 @@ func file_chorale_v1_groups_proto_init() {
 		(*GroupStart_Position)(nil),
 	}
 	file_chorale_v1_groups_proto_msgTypes[4].OneofWrappers = []any{}
+	file_chorale_v1_groups_proto_msgTypes[7].OneofWrappers = []any{}
 	file_chorale_v1_groups_proto_msgTypes[12].OneofWrappers = []any{}
 	file_chorale_v1_groups_proto_msgTypes[16].OneofWrappers = []any{}
 	file_chorale_v1_groups_proto_msgTypes[19].OneofWrappers = []any{}

@@ -68,7 +68,7 @@ type GroupsClient interface {
 	ListGroups(ctx context.Context, in *ListGroupsRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[ListGroupsResponse], error)
 	// SeekGroup moves the positions of a group, or changes its filters. It ends all leases. Running members get new ones.
 	SeekGroup(ctx context.Context, in *SeekGroupRequest, opts ...grpc.CallOption) (*Group, error)
-	// PreviewSeek says what SeekGroup would do now, and changes nothing.
+	// PreviewSeek says what SeekGroup would do now, and changes nothing. The request must have a start.
 	PreviewSeek(ctx context.Context, in *SeekGroupRequest, opts ...grpc.CallOption) (*PreviewSeekResponse, error)
 	// SkipInGroup lets a group continue without one message or gap, and records that in Group.skips. It ends the leases
 	// of the affected slots. The request must have a seq, so that a repeated call skips nothing else.
@@ -277,7 +277,7 @@ type GroupsServer interface {
 	ListGroups(*ListGroupsRequest, grpc.ServerStreamingServer[ListGroupsResponse]) error
 	// SeekGroup moves the positions of a group, or changes its filters. It ends all leases. Running members get new ones.
 	SeekGroup(context.Context, *SeekGroupRequest) (*Group, error)
-	// PreviewSeek says what SeekGroup would do now, and changes nothing.
+	// PreviewSeek says what SeekGroup would do now, and changes nothing. The request must have a start.
 	PreviewSeek(context.Context, *SeekGroupRequest) (*PreviewSeekResponse, error)
 	// SkipInGroup lets a group continue without one message or gap, and records that in Group.skips. It ends the leases
 	// of the affected slots. The request must have a seq, so that a repeated call skips nothing else.

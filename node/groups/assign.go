@@ -5,12 +5,43 @@ import (
 	"slices"
 )
 
-// assign computes a rebalance: it returns the ID of the member that should have each slot. The numbers of slots of any
-// two members differ by at most one. Of all such results, it has the fewest changes to the former assignment, because
-// a slot pauses while it moves. If C joins the assignment [A A A B B B], the result is [A A C B B C].
+// assign computes a rebalance: it returns the ID of the member that should have each slot. The members are in the order
+// in which they have joined. The ID "" means that a slot has no member.
 //
-// The members are in the order in which they have joined. The ID "" means that a slot has no member.
+// A member with OnlySlot keeps that slot, because the next owner would probably hang on the same message. It gets
+// further slots only if all members hang. If A hangs in slot 1, [A A A B B B] becomes [B A B B B B].
 func assign(former []string, members []Member) []string {
+	next := make([]string, len(former))
+	var working []Member
+	for _, m := range members {
+		if m.OnlySlot == nil {
+			working = append(working, m)
+		} else if slot := *m.OnlySlot; slot < len(former) && former[slot] == m.ID {
+			next[slot] = m.ID
+		}
+	}
+	if working == nil {
+		working = members
+	}
+
+	var slots []int
+	var owners []string
+	for slot, id := range next {
+		if id == "" {
+			slots = append(slots, slot)
+			owners = append(owners, former[slot])
+		}
+	}
+	for i, id := range divide(owners, working) {
+		next[slots[i]] = id
+	}
+	return next
+}
+
+// divide gives each slot to a member, so that the numbers of slots of any two members differ by at most one. Of all
+// such results, it has the fewest changes to the former assignment, because a slot pauses while it moves. If C joins
+// the assignment [A A A B B B], the result is [A A C B B C].
+func divide(former []string, members []Member) []string {
 	next := make([]string, len(former))
 	if len(members) == 0 {
 		return next

@@ -3,6 +3,7 @@ package groups
 import (
 	"fmt"
 	"slices"
+	"strings"
 	"testing"
 
 	"pgregory.net/rapid"
@@ -42,4 +43,34 @@ func TestAssign(t *testing.T) {
 			assigned = next
 		}
 	})
+}
+
+func TestAssignWithHungMembers(t *testing.T) {
+	for _, c := range []struct {
+		former, members string
+		hung            map[string]int
+		want            string
+	}{
+		{"AAABBB", "AB", map[string]int{"A": 1}, "BABBBB"},
+		{"AABBCC", "ABC", map[string]int{"A": 0, "B": 3}, "ACCBCC"},
+		{"BABBBB", "ABC", map[string]int{"A": 1}, "BABBCC"},
+		{"BABBBB", "A", map[string]int{"A": 1}, "AAAAAA"},
+		{"BABBBB", "AB", map[string]int{"A": 1, "B": 5}, "BABAAB"},
+		{"AAABBB", "AB", map[string]int{"A": 4}, "BBBBBB"}, // the slot has moved already
+		{"AB", "AB", map[string]int{"A": 7}, "BB"},         // the layout has changed
+		{"A", "AB", map[string]int{"A": 0}, "A"},
+		{"BABBBB", "AB", nil, "BABBAA"},
+	} {
+		var members []Member
+		for id := range strings.SplitSeq(c.members, "") {
+			m := Member{ID: id}
+			if slot, hangs := c.hung[id]; hangs {
+				m.OnlySlot = &slot
+			}
+			members = append(members, m)
+		}
+		if got := strings.Join(assign(strings.Split(c.former, ""), members), ""); got != c.want {
+			t.Errorf("%s with the members %s, of which %v hang, became %s; want %s", c.former, c.members, c.hung, got, c.want)
+		}
+	}
 }

@@ -46,6 +46,7 @@ type Join struct {
 	ID, Name string
 	Timeout  time.Duration
 	Leases   map[int]uint64 // by slot: those that a returning member still works on
+	OnlySlot *int           // see Member; it needs feature level 2
 
 	// Layout is what the member asks for. With KeepLayout, that never changes the group.
 	Layout     Layout
@@ -81,7 +82,7 @@ func (gs *Groups) Join(ctx context.Context, write Write, allowed Allowed, j Join
 	requested := newRequestedLayout(j.Layout, j.KeepLayout)
 	me := Member{
 		ID: j.ID, Name: j.Name, Session: rand.Text()[:idLetters], Node: gs.o.Node, Joined: gs.o.Now().UnixNano(),
-		Timeout: j.Timeout, LayoutSum: requested.Sum, Deletions: j.Deletions,
+		Timeout: j.Timeout, LayoutSum: requested.Sum, Deletions: j.Deletions, OnlySlot: j.OnlySlot,
 	}
 	if me.ID == "" {
 		me.ID = me.Session

@@ -63,6 +63,8 @@ type Member struct {
 	Timeout   time.Duration `json:"timeout"`
 	LayoutSum string        `json:"layout,omitzero"` // the Sum of its RequestedLayout; "" if it accepts any layout
 	Deletions bool          `json:"deletions,omitzero"`
+	// OnlySlot, if not nil, is the slot whose handler hangs, and keeps the member from working on any other.
+	OnlySlot *int `json:"only_slot,omitzero"`
 }
 
 // Slots returns the number of slots.

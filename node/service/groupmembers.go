@@ -14,6 +14,7 @@ import (
 	"chorale/node/delivery"
 	"chorale/node/groups"
 	"chorale/node/replica"
+	"chorale/raftfsm"
 )
 
 // This file handles JoinGroup, the stream that keeps a client in a consumer group. A group divides its topics into
@@ -51,6 +52,10 @@ func (s *Caller) joinGroup(
 		if slot < topic.MaxSlots {
 			join.Leases[int(slot)] = lease
 		}
+	}
+
+	if q.OnlySlot != nil && s.hasLevel(raftfsm.Level2) { // an older node couldn't read the group any more
+		join.OnlySlot = new(int(min(*q.OnlySlot, topic.MaxSlots)))
 	}
 
 	config, err := s.configToJoin(ctx, q)

@@ -282,6 +282,14 @@ func (x *exchange) joinRequest() (q *api.JoinGroupRequest, err error) {
 		return nil, invalid("allow_gaps has no effect with deliver=false: add it to your subscriptions")
 	}
 
+	if x.query.Has("only_slot") {
+		slot, err := x.number("only_slot", 0, math.MaxUint32)
+		if err != nil {
+			return nil, err
+		}
+		q.OnlySlot = new(uint32(slot))
+	}
+
 	timeout, _ := x.duration("timeout") // an invalid one is 0
 	if timeout < time.Millisecond && x.query.Has("timeout") {
 		return nil, invalid("timeout = %.40q: want a duration such as 30s", x.query.Get("timeout"))

@@ -5,6 +5,7 @@ import inspect
 import queue
 import signal
 import threading
+import time
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager, suppress
 
@@ -17,6 +18,9 @@ from ._lease import Lease
 from ._outputs import Outputs
 
 _GRACE_SECONDS = 2.0  # how long a handler may continue after its lease has ended
+_HUNG_SECONDS = 30.0  # after a call has taken at least this long, the member passes on its other slots
+_CHECK_SECONDS = 1.0
+_FADING = 0.9  # each turn counts the earlier ones at this share of their time
 
 
 class _Abandoned(BaseException):
@@ -30,6 +34,7 @@ class _Turn:
         self.lease = lease
         self.done: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         self.handling = False  # the program's code is running
+        self.began = 0.0  # time.monotonic
         self._lock = threading.Lock()
 
     def take(self) -> bool:
@@ -64,17 +69,41 @@ class _Background(threading.Thread):
         self.turns: queue.SimpleQueue[_Turn | None] = queue.SimpleQueue()  # None comes last
         self.error: BaseException | None = None
         self._caller: int | None = None  # the handler's thread, if a signal can interrupt it
-        self.current: _Turn | None = None  # the last one that the handler's thread has begun
+        self._current: _Turn | None = None  # the last one that the handler's thread has begun
+        self._slowest = 0.0  # the seconds of the slowest recent turn
         self._abandoned: _Turn | None = None
 
     def run(self) -> None:
         try:
-            asyncio.run(self.member.run(self._request))
+            asyncio.run(self._serve())
         except BaseException as e:
             self.error = e
         self.turns.put(None)
-        if self.current:  # the member has left, so `run` must not wait for a handler that hangs
-            self._abandon(self.current)
+        if self._current:  # the member has left, so `run` must not wait for a handler that hangs
+            self._abandon(self._current)
+
+    async def _serve(self) -> None:
+        self._check_hung()
+        await self.member.run(self._request)
+
+    def _check_hung(self) -> None:
+        """While the handler hangs, keep only its slot, because the others would wait for the same thread.
+
+        A handler that is always slow doesn't count. Each of its calls would cause two rebalances, and a rebalance
+        interrupts the slow calls of other members.
+        """
+        asyncio.get_running_loop().call_later(_CHECK_SECONDS, self._check_hung)
+        turn, limit = self._current, max(_HUNG_SECONDS, 2 * self._slowest)
+        if not (turn and turn.handling and time.monotonic() - turn.began >= limit):
+            self.member.only_slot = None
+        elif set(self.member.slots()) - {turn.lease.slot}:
+            self.member.only_slot = turn.lease.slot
+
+    def take(self, turn: _Turn, handler: Handler) -> None:
+        """Run a turn. Only the handler's thread calls this."""
+        turn.began, self._current = time.monotonic(), turn
+        turn.run(handler)
+        self._slowest = max(time.monotonic() - turn.began, _FADING * self._slowest)
 
     async def _request(self, lease: Lease) -> None:
         self.turns.put(turn := _Turn(lease))
@@ -123,9 +152,11 @@ class Consumer(_member.Consumer):
         message again; see `ConsumerOptions`. Its other effects happen at least once.
 
         The handler runs in the caller's thread, so it gets one message at a time. It may take as
-        long as it needs. Several threads can call `run`, and each is a member of its own. In the
-        main thread, a handler is interrupted if its message is skipped, its slot is lost, or it holds
-        up `stop`. In another thread, the member leaves all the same, but the call waits for the handler.
+        long as it needs, but while a call hangs, the member's other slots go to other members.
+
+        Several threads can call `run`, and each is a member of its own. In the main thread, a handler is
+        interrupted if its message is skipped, its slot is lost, or it holds up `stop`. In another thread,
+        the member leaves all the same, but the call waits for the handler.
 
         Only KeyboardInterrupt and SystemExit end the call, and the handled messages are committed
         first. The call raises NoGroupError if the group is deleted, and ClosedError if the client
@@ -174,6 +205,5 @@ def _take_turns(background: _Background, handler: Handler) -> None:
             continue
         if turn is None:
             return
-        background.current = turn
-        turn.run(handler)
+        background.take(turn, handler)
     raise errors.ClosedError("run belongs to the process that has forked this one")

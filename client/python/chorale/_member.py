@@ -150,6 +150,8 @@ class Member:
         self._loop: asyncio.AbstractEventLoop | None = None
         self._ending = asyncio.Event()
         self.interrupted = False  # leave without waiting for the handlers
+        self.only_slot: int | None = None  # while it is set, the other slots go to other members
+        self._joined_with: int | None = None  # only_slot at the last join
         self._error: BaseException | None = None
 
     def slots(self) -> list[int]:
@@ -224,7 +226,8 @@ class Member:
 
     def _join(self, retrying_since: float | None = None) -> Steps[tuple[Node, Response]]:
         live = [f"{c.slot}:{c.token}" for c in self._leases.values() if not c.task.done()]
-        query = self._config | self._query | {"leases": ",".join(live) or None}
+        self._joined_with = self.only_slot
+        query = self._config | self._query | {"leases": ",".join(live) or None, "only_slot": self._joined_with}
         target = _groups.target("join/" + escape(self._settings.group), query)
         request = Request(target, b"", stream=self._scope)
         return self._settings.cluster.call(request, retrying_since)
@@ -236,7 +239,8 @@ class Member:
         worked_at = time.monotonic()
         while True:
             try:
-                while True:
+                # The old response stays open until the next join has replaced it. Otherwise the member would leave.
+                while self._joined_with == self.only_slot:
                     cluster.log()
                     self._check_flags()
                     while event := response.frames.pop():

@@ -11,6 +11,7 @@ from unittest import mock
 
 import chorale
 from chorale import PermanentError, TemporaryError
+from chorale._consumer import _Background
 from chorale._failures import Patience, Streak, is_permanent
 
 from .test_core import POSITION, SILENCE, Script, answer, batch, frames, record, stream
@@ -69,6 +70,20 @@ class RulesTest(unittest.TestCase):
             (False, default, given(3, letter=7), TemporaryError(), 0),
         ):
             self.assertEqual(patience.gives_up(m, error, seconds), want, (patience, m, error, seconds))
+
+    def test_a_handler_that_is_always_slow_does_not_hang(self):
+        def run(seconds):
+            nonlocal now
+            now += seconds
+            background._check_hung()
+            kept.append(member.only_slot)
+
+        member, now, kept = mock.Mock(slots=lambda: [0, 1]), 0, []
+        background = _Background(member)
+        with mock.patch("asyncio.get_running_loop"), mock.patch("chorale._consumer.time", monotonic=lambda: now):
+            for seconds in 29, 100, 100, 150, 400:
+                background.take(mock.Mock(lease=mock.Mock(slot=1), run=run), seconds)
+        self.assertEqual(kept, [None, 1, None, None, 1])
 
     def test_the_clock_begins_again_after_a_pause(self):
         streak = Streak()

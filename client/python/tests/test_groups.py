@@ -497,6 +497,30 @@ class BlockingTest(Scenarios, unittest.TestCase):
             self.drain(b"after", handle)
         self.assertEqual(self.outputs(), ["before", "after"])
 
+    def test_hung_handler_holds_only_its_slot(self):
+        def handle(m):
+            if m.payload == b"hang":
+                hanging.put(m.slot)
+                proceed.wait()
+            return self.echo(m)
+
+        def shares():
+            return sorted((m.slots for g in self.client.groups(self.name) for m in g.members), key=len)
+
+        hanging, proceed = queue.Queue(), threading.Event()
+        self.addCleanup(proceed.set)
+        self.enterContext(mock.patch("chorale._consumer._HUNG_SECONDS", 0.5))
+        for _ in "ab":
+            self.start(self.consumer(slots=4), handle)
+        until(lambda: list(map(len, shares())) == [2, 2])
+
+        self.publish("hang")
+        slot = hanging.get(timeout=PATIENCE)
+        until(lambda: shares() == [(slot,), tuple(s for s in range(4) if s != slot)])
+        proceed.set()
+        until(lambda: list(map(len, shares())) == [2, 2] and self.outputs() == ["hang"])
+        self.assertTrue(hanging.empty())
+
     def test_hung_batch_is_narrowed(self):
         def operate():
             for part in "batch", "":
