@@ -78,7 +78,8 @@ func TestSingleNodeWithADamagedFile(t *testing.T) {
 
 	must.Get(s.c.Get(s.ctx, "other/10", client.GetOptions{}))
 	status := must.Get(api.NewStreamClient(s.c.Conn()).GetStatus(s.ctx, &api.GetStatusRequest{}))
-	if text := fmt.Sprint(status.Problems); !strings.Contains(text, "of a backup") || strings.Contains(text, "copies files") {
+	text := fmt.Sprint(status.Problems)
+	if !strings.Contains(text, "of a backup") || strings.Contains(text, "copies files") {
 		t.Errorf("the problems are %s", text)
 	}
 }

@@ -321,7 +321,8 @@ func (s *countedSource) ReadAt(b []byte, off int64) (int, error) {
 	return n, err
 }
 
-// TestRemoteSourceIsReadOnce uploads a file that fits into memory, and one that doesn't. The first attempt of each fails.
+// TestRemoteSourceIsReadOnce uploads a file that fits into memory, and one that doesn't. The first attempt of each
+// fails.
 func TestRemoteSourceIsReadOnce(t *testing.T) {
 	var throttle atomic.Bool
 	client := cold.Uncached(serve(t, func(w http.ResponseWriter, r *http.Request) bool {
