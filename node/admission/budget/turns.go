@@ -34,10 +34,14 @@ const (
 // request never waits behind much larger ones.
 var laneEnds = [...]int64{128 << 10, 1 << 20}
 
-// turnBytes is the room of a lane. A tenant that has no turn there may fill it up to newcomerBytes, so that it needn't
-// wait until another tenant's requests have passed that tenant's quotas.
-func (l Limits) turnBytes() int64     { return l.Bytes / 3 }
-func (l Limits) newcomerBytes() int64 { return l.Bytes / 2 }
+// turnBytes is the room of the lane for a length. Only the last lane needs much to keep the node busy. Elsewhere, more
+// room would only put more bytes ahead of a small message, in the network and in the Raft log.
+func (l Limits) turnBytes(length int64) int64 {
+	if length > laneEnds[len(laneEnds)-1] {
+		return l.Bytes / 3
+	}
+	return l.Bytes / 6
+}
 
 // intake holds the requests that have a turn, or wait for one.
 type intake struct {
@@ -249,9 +253,9 @@ func (b *Budget) shrink(t *Turn, bytes, occupied int64) {
 // fits reports whether a turn may begin. An empty lane takes any request, so each waiting one has a turn ahead of it
 // whose end wakes it.
 func (b *Budget) fits(t *Turn) bool {
-	room := b.limits.turnBytes()
-	if t.tenant.reserved == 0 {
-		room = b.limits.newcomerBytes()
+	room := b.limits.turnBytes(t.length)
+	if t.tenant.reserved == 0 { // it needn't wait until another tenant's requests have passed that tenant's quotas
+		room += room / 2
 	}
 
 	// What has arrived of a request is both charged and reserved, so this errs on the safe side.

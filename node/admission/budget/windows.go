@@ -124,7 +124,9 @@ func (k *Call) widenWindow() (increment int64) {
 
 	trusted := k.conn.account == b.peers
 	extra := int64(maxExtraWindowBytes)
-	if !trusted {
+	if hasWaited := k.turn != nil && k.turn.granted != nil; hasWaited {
+		extra = 0 // the node is the limit, so further requests would only wait here
+	} else if !trusted {
 		unused := max(b.limits.extraWindowBytes()-b.extraWindows.Load()+w.extra, 0)
 		extra = min(extra, w.recent/2, unused/4)
 	}
