@@ -54,8 +54,6 @@ func (n *node) loadShared(ctx context.Context, q *api.TopicLoad) (page, error) {
 
 	result, err := n.loads.load(ctx, token, q)
 	switch {
-	case err != nil && s.source != nil && s.source.hasReplaced(ctx, token, err):
-		return page{}, errNeedsOwnCall
 	case err != nil:
 		return page{}, err
 	case result.NeedsOwnCall:
