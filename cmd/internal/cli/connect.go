@@ -86,8 +86,8 @@ func (n *Connection) Connect(ctx context.Context) (*client.Client, error) {
 	if err == nil && !slices.ContainsFunc(nodes, usable) {
 		// A client with a token file would wait for a valid token, but a person wants to know at once.
 		denied := func(s NodeStatus) bool { return errors.Is(s.Err, client.ErrDenied) }
-		if slices.ContainsFunc(nodes, denied) {
-			err = n.Unreachable(nodes)
+		if i := slices.IndexFunc(nodes, denied); i >= 0 {
+			err = n.Unreachable([]NodeStatus{{Err: fmt.Errorf("%w: %w", client.ErrDenied, nodes[i].Err)}})
 		} else if err = n.awaitNode(ctx, c); err != nil {
 			err = n.Unreachable(append([]NodeStatus{{Err: err}}, nodes...))
 		}
