@@ -83,6 +83,7 @@ type gaps struct {
 	fatal *Gap  // the gap at which the subscription ends; see StopAtGap
 
 	reported, reportedBounds map[string]uint64 // how far reportOpenSpans has reported each filter
+	checked                  map[string]uint64 // the results of checkedByGroup
 }
 
 // before truncates spans at seq. A subscriber that stops in the middle of a frame needs this to save its position.
@@ -294,7 +295,8 @@ func (v *Verifier) mayBeDeleted(t *topicState, seq uint64) bool {
 
 // advance opens spans for the removed seqs in (after, to], and removes the spans that have closed. asOf was the last
 // seq of the stream when the node listed the empty topics.
-func (g *gaps) advance(filters []string, after, to, asOf uint64) {
+func (v *Verifier) advance(after, to, asOf uint64) {
+	g, filters := &v.gaps, v.filters.Canonical()
 	if len(g.spans) == 0 && max(g.trimPoints.Highest(), g.bounds.Highest()) <= after+1 {
 		return
 	}
@@ -303,7 +305,8 @@ func (g *gaps) advance(filters []string, after, to, asOf uint64) {
 	open := func(points *retention.TrimPoints, version uint64) {
 		for _, f := range points.List() {
 			from := max(after+1, g.starts.Of(f.Filter)) - 1
-			if last := min(to, f.Seq-1); g.jumps.Count(from, last) > 0 && overlap(f.Filter, filters...) {
+			last := min(to, f.Seq-1)
+			if g.jumps.Count(from, last) > 0 && overlap(f.Filter, filters...) && last > v.checkedByGroup(f.Filter) {
 				spans = addSpan(spans, Span{f.Filter, from, from, last, asOf, version, false})
 			}
 		}

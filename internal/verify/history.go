@@ -2,7 +2,6 @@ package verify
 
 import (
 	"fmt"
-	"math"
 	"net/url"
 	"slices"
 
@@ -76,42 +75,45 @@ func (p Position) listsUnread() bool {
 	return p.History.Pinned == nil || len(p.Spans) > 0 || len(p.History.starts) == 0
 }
 
-// maxPinnedBytes is the room for the pinned subtrees in a short position. Each of them can also be listed as unread.
-const maxPinnedBytes = maxShortBytes / 4
+// maxPinnedBytes is the room for the pinned subtrees in a position that isn't packed. Each can also be unread.
+const maxPinnedBytes = maxPlainBytes / 4
 
-// SplitStarts takes the pinned starts out of a position if they could outgrow its short form. The subtrees then start
-// with the whole stream, so the caller must waive their gaps before the returned starts.
-func (p Position) SplitStarts() (Position, []retention.TrimPoint) {
-	starts := p.History.Pinned.List()
-	if _, saved := dropSubtrees(starts, math.MaxInt, pinnedBytes); saved <= maxPinnedBytes {
-		return p, nil
+// SplitStarts offers the pinned starts of a position to a caller that can keep them elsewhere, if they could outgrow
+// the plain text. The function "take" returns those that it has no room for, which stay. The other subtrees then start
+// with the whole stream, so the caller must waive their gaps before their starts.
+func (p Position) SplitStarts(take func(starts []retention.TrimPoint) (left []retention.TrimPoint)) Position {
+	starts, size := p.History.Pinned.List(), 0
+	for _, s := range starts {
+		size += len("&pinned=") + len(url.QueryEscape(fmt.Sprint(s.Seq, " ", s.Filter)))
 	}
-	p.History = p.History.shorten(math.MaxInt, true)
-	return p, starts
+
+	if size > maxPinnedBytes {
+		p.History = p.History.only(take(starts))
+	}
+	return p
 }
 
-// shorten leaves out subtrees, until the text of the position has lost at least this many bytes. Such a subtree starts
-// with the one around it, so its expired messages become a gap. Moving the other starts up to it would hide real gaps:
-// with a/** at 100 and b/** at 900, a common start of 900 would excuse the loss of the seqs 100 to 899 in a/**.
-func (h History) shorten(bytes int, listsUnread bool) History {
-	if h.Pinned != nil {
-		listed, dropped := map[string]bool{}, map[string]bool{}
-		for _, s := range h.starts {
-			listed[s.Filter] = listsUnread
-		}
-		_, saved := dropSubtrees(h.Pinned.List(), bytes, func(p retention.TrimPoint) int {
-			dropped[p.Filter] = true
-			if listed[p.Filter] {
-				return pinnedBytes(p) + unreadBytes(p)
-			}
-			return pinnedBytes(p)
-		})
-		h = h.without(func(p retention.TrimPoint) bool { return dropped[p.Filter] })
-		bytes -= saved
-	}
+// subtrees returns the length of the longer list of subtrees.
+func (h History) subtrees() int { return max(len(h.starts), len(h.Pinned.List())) }
 
-	h.starts, _ = dropSubtrees(h.starts, bytes, unreadBytes)
-	return h
+// shorten keeps at most this many subtrees, and the whole stream.
+func (h History) shorten(keep int) History {
+	list := h.Pinned.List()
+	if h.Pinned == nil {
+		list = h.starts
+	}
+	return h.only(list[:min(keep, len(list))])
+}
+
+// only leaves out all subtrees except the given ones and the whole stream. Such a subtree starts with the one around
+// it, so its expired messages become a gap. Moving the other starts up to it would hide real gaps: with a/** at 100 and
+// b/** at 900, a common start of 900 would excuse the loss of the seqs 100 to 899 in a/**.
+func (h History) only(subtrees []retention.TrimPoint) History {
+	kept := map[string]bool{retention.WholeStream: true}
+	for _, s := range subtrees {
+		kept[s.Filter] = true
+	}
+	return h.without(func(p retention.TrimPoint) bool { return !kept[p.Filter] })
 }
 
 // without returns a history that lacks the chosen subtrees.
@@ -122,27 +124,6 @@ func (h History) without(chosen func(retention.TrimPoint) bool) History {
 		h.Pinned = h.Pinned.DropPoints(chosen).With(whole)
 	}
 	return h
-}
-
-// dropSubtrees removes points from the end of a list until their sizes add up to bytes. It keeps the whole stream.
-func dropSubtrees(
-	points []retention.TrimPoint, bytes int, size func(retention.TrimPoint) int,
-) (kept []retention.TrimPoint, saved int) {
-	for _, p := range slices.Backward(points) {
-		if saved < bytes && p.Filter != retention.WholeStream {
-			saved += size(p)
-		} else {
-			kept = append(kept, p)
-		}
-	}
-	slices.Reverse(kept)
-	return kept, saved
-}
-
-func unreadBytes(p retention.TrimPoint) int { return len("&unread=") + len(url.QueryEscape(p.Filter)) }
-
-func pinnedBytes(p retention.TrimPoint) int {
-	return len("&pinned=") + len(url.QueryEscape(fmt.Sprint(p.Seq, " ", p.Filter)))
 }
 
 // raiseStarts moves the starts that the subscription hasn't passed to the new trim points.

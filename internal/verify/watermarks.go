@@ -7,6 +7,7 @@ import (
 
 	"chorale/api"
 	"chorale/internal/message"
+	"chorale/internal/retention"
 	"chorale/internal/topic"
 )
 
@@ -194,6 +195,34 @@ func (p Position) Checked() uint64 {
 
 // Share returns the slot of the subscription, and its group's watermarks.
 func (v *Verifier) Share() (topic.Slot, *Watermarks) { return v.slot, v.watermarks }
+
+// checkedByGroup returns a seq up to which the subscriber's group has dealt with all gaps in a subtree. That part needs
+// no span, so the positions of a group that starts in hundreds of subtrees stay small.
+func (v *Verifier) checkedByGroup(subtree string) uint64 {
+	seq, known := v.gaps.checked[subtree]
+	if known || v.watermarks == nil {
+		return seq
+	}
+
+	seq = math.MaxUint64
+	for _, own := range v.filters.Canonical() {
+		part := retention.Narrow(subtree, own)
+		covers := func(w watermark) bool { _, all := w.match(part); return all }
+		switch {
+		case part == "":
+		case slices.ContainsFunc(v.watermarks.watermarks, covers):
+			seq = min(seq, v.watermarks.Checked(part))
+		default:
+			seq = 0
+		}
+	}
+
+	if v.gaps.checked == nil {
+		v.gaps.checked = map[string]uint64{}
+	}
+	v.gaps.checked[subtree] = seq
+	return seq
+}
 
 // applyWatermarks drops the gaps, events and verified records that the subscriber's group has dealt with.
 func (v *Verifier) applyWatermarks(records []byte, count int) ([]byte, int) {
