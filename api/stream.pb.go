@@ -3081,6 +3081,103 @@ func (x *GetProducerResponse) GetInstance() uint64 {
 	return 0
 }
 
+type GetCheckpointRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Topic         string                 `protobuf:"bytes,1,opt,name=topic,proto3" json:"topic,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *GetCheckpointRequest) Reset() {
+	*x = GetCheckpointRequest{}
+	mi := &file_chorale_v1_stream_proto_msgTypes[30]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *GetCheckpointRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*GetCheckpointRequest) ProtoMessage() {}
+
+func (x *GetCheckpointRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_chorale_v1_stream_proto_msgTypes[30]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use GetCheckpointRequest.ProtoReflect.Descriptor instead.
+func (*GetCheckpointRequest) Descriptor() ([]byte, []int) {
+	return file_chorale_v1_stream_proto_rawDescGZIP(), []int{30}
+}
+
+func (x *GetCheckpointRequest) GetTopic() string {
+	if x != nil {
+		return x.Topic
+	}
+	return ""
+}
+
+type GetCheckpointResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// 0 if the topic has had no checkpoint, or was deleted since.
+	Seq           uint64 `protobuf:"varint,1,opt,name=seq,proto3" json:"seq,omitempty"`
+	Payload       []byte `protobuf:"bytes,2,opt,name=payload,proto3" json:"payload,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *GetCheckpointResponse) Reset() {
+	*x = GetCheckpointResponse{}
+	mi := &file_chorale_v1_stream_proto_msgTypes[31]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *GetCheckpointResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*GetCheckpointResponse) ProtoMessage() {}
+
+func (x *GetCheckpointResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_chorale_v1_stream_proto_msgTypes[31]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use GetCheckpointResponse.ProtoReflect.Descriptor instead.
+func (*GetCheckpointResponse) Descriptor() ([]byte, []int) {
+	return file_chorale_v1_stream_proto_rawDescGZIP(), []int{31}
+}
+
+func (x *GetCheckpointResponse) GetSeq() uint64 {
+	if x != nil {
+		return x.Seq
+	}
+	return 0
+}
+
+func (x *GetCheckpointResponse) GetPayload() []byte {
+	if x != nil {
+		return x.Payload
+	}
+	return nil
+}
+
 type OpenProducerRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Set one of these, as in GetProducerRequest.
@@ -3095,7 +3192,7 @@ type OpenProducerRequest struct {
 
 func (x *OpenProducerRequest) Reset() {
 	*x = OpenProducerRequest{}
-	mi := &file_chorale_v1_stream_proto_msgTypes[30]
+	mi := &file_chorale_v1_stream_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3107,7 +3204,7 @@ func (x *OpenProducerRequest) String() string {
 func (*OpenProducerRequest) ProtoMessage() {}
 
 func (x *OpenProducerRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_v1_stream_proto_msgTypes[30]
+	mi := &file_chorale_v1_stream_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3120,7 +3217,7 @@ func (x *OpenProducerRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OpenProducerRequest.ProtoReflect.Descriptor instead.
 func (*OpenProducerRequest) Descriptor() ([]byte, []int) {
-	return file_chorale_v1_stream_proto_rawDescGZIP(), []int{30}
+	return file_chorale_v1_stream_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *OpenProducerRequest) GetProducerId() []byte {
@@ -3448,12 +3545,17 @@ const file_chorale_v1_stream_proto_rawDesc = "" +
 	"\x13GetProducerResponse\x12\x1f\n" +
 	"\vlast_number\x18\x01 \x01(\x04R\n" +
 	"lastNumber\x12\x1a\n" +
-	"\binstance\x18\x02 \x01(\x04R\binstance\"n\n" +
+	"\binstance\x18\x02 \x01(\x04R\binstance\",\n" +
+	"\x14GetCheckpointRequest\x12\x14\n" +
+	"\x05topic\x18\x01 \x01(\tR\x05topic\"C\n" +
+	"\x15GetCheckpointResponse\x12\x10\n" +
+	"\x03seq\x18\x01 \x01(\x04R\x03seq\x12\x18\n" +
+	"\apayload\x18\x02 \x01(\fR\apayload\"n\n" +
 	"\x13OpenProducerRequest\x12\x1f\n" +
 	"\vproducer_id\x18\x01 \x01(\fR\n" +
 	"producerId\x12\x1a\n" +
 	"\bproducer\x18\x03 \x01(\tR\bproducer\x12\x1a\n" +
-	"\binstance\x18\x02 \x01(\x04R\binstance2\xf5\x04\n" +
+	"\binstance\x18\x02 \x01(\x04R\binstance2\xcb\x05\n" +
 	"\x06Stream\x12F\n" +
 	"\aPublish\x12\x1a.chorale.v1.PublishRequest\x1a\x1b.chorale.v1.PublishResponse(\x010\x01\x12J\n" +
 	"\tSubscribe\x12\x1c.chorale.v1.SubscribeRequest\x1a\x1d.chorale.v1.SubscribeResponse0\x01\x12T\n" +
@@ -3463,7 +3565,8 @@ const file_chorale_v1_stream_proto_rawDesc = "" +
 	"ListTopics\x12\x1d.chorale.v1.ListTopicsRequest\x1a\x1e.chorale.v1.ListTopicsResponse0\x01\x12H\n" +
 	"\tGetStatus\x12\x1c.chorale.v1.GetStatusRequest\x1a\x1d.chorale.v1.GetStatusResponse\x12N\n" +
 	"\vGetProducer\x12\x1e.chorale.v1.GetProducerRequest\x1a\x1f.chorale.v1.GetProducerResponse\x12P\n" +
-	"\fOpenProducer\x12\x1f.chorale.v1.OpenProducerRequest\x1a\x1f.chorale.v1.GetProducerResponseB5\n" +
+	"\fOpenProducer\x12\x1f.chorale.v1.OpenProducerRequest\x1a\x1f.chorale.v1.GetProducerResponse\x12T\n" +
+	"\rGetCheckpoint\x12 .chorale.v1.GetCheckpointRequest\x1a!.chorale.v1.GetCheckpointResponseB5\n" +
 	"\n" +
 	"chorale.v1B\vStreamProtoP\x01Z\vchorale/api\xaa\x02\n" +
 	"Chorale.V1b\x06proto3"
@@ -3481,7 +3584,7 @@ func file_chorale_v1_stream_proto_rawDescGZIP() []byte {
 }
 
 var file_chorale_v1_stream_proto_enumTypes = make([]protoimpl.EnumInfo, 3)
-var file_chorale_v1_stream_proto_msgTypes = make([]protoimpl.MessageInfo, 31)
+var file_chorale_v1_stream_proto_msgTypes = make([]protoimpl.MessageInfo, 33)
 var file_chorale_v1_stream_proto_goTypes = []any{
 	(Outcome_Kind)(0),             // 0: chorale.v1.Outcome.Kind
 	(PublishError_Kind)(0),        // 1: chorale.v1.PublishError.Kind
@@ -3516,24 +3619,26 @@ var file_chorale_v1_stream_proto_goTypes = []any{
 	(*TopicStats)(nil),            // 30: chorale.v1.TopicStats
 	(*GetProducerRequest)(nil),    // 31: chorale.v1.GetProducerRequest
 	(*GetProducerResponse)(nil),   // 32: chorale.v1.GetProducerResponse
-	(*OpenProducerRequest)(nil),   // 33: chorale.v1.OpenProducerRequest
-	(*timestamppb.Timestamp)(nil), // 34: google.protobuf.Timestamp
-	(*durationpb.Duration)(nil),   // 35: google.protobuf.Duration
-	(*Jump)(nil),                  // 36: chorale.v1.Jump
-	(*GetStatusRequest)(nil),      // 37: chorale.v1.GetStatusRequest
-	(*GetStatusResponse)(nil),     // 38: chorale.v1.GetStatusResponse
+	(*GetCheckpointRequest)(nil),  // 33: chorale.v1.GetCheckpointRequest
+	(*GetCheckpointResponse)(nil), // 34: chorale.v1.GetCheckpointResponse
+	(*OpenProducerRequest)(nil),   // 35: chorale.v1.OpenProducerRequest
+	(*timestamppb.Timestamp)(nil), // 36: google.protobuf.Timestamp
+	(*durationpb.Duration)(nil),   // 37: google.protobuf.Duration
+	(*Jump)(nil),                  // 38: chorale.v1.Jump
+	(*GetStatusRequest)(nil),      // 39: chorale.v1.GetStatusRequest
+	(*GetStatusResponse)(nil),     // 40: chorale.v1.GetStatusResponse
 }
 var file_chorale_v1_stream_proto_depIdxs = []int32{
 	5,  // 0: chorale.v1.PublishResponse.outcomes:type_name -> chorale.v1.Outcome
 	6,  // 1: chorale.v1.PublishResponse.error:type_name -> chorale.v1.PublishError
 	0,  // 2: chorale.v1.Outcome.kind:type_name -> chorale.v1.Outcome.Kind
 	1,  // 3: chorale.v1.PublishError.kind:type_name -> chorale.v1.PublishError.Kind
-	34, // 4: chorale.v1.SubscribeRequest.from_time:type_name -> google.protobuf.Timestamp
+	36, // 4: chorale.v1.SubscribeRequest.from_time:type_name -> google.protobuf.Timestamp
 	8,  // 5: chorale.v1.SubscribeRequest.resume:type_name -> chorale.v1.ResumePosition
 	10, // 6: chorale.v1.SubscribeRequest.slot:type_name -> chorale.v1.Slot
 	9,  // 7: chorale.v1.SubscribeRequest.until:type_name -> chorale.v1.Moment
 	9,  // 8: chorale.v1.SubscribeRequest.since:type_name -> chorale.v1.Moment
-	34, // 9: chorale.v1.Moment.time:type_name -> google.protobuf.Timestamp
+	36, // 9: chorale.v1.Moment.time:type_name -> google.protobuf.Timestamp
 	12, // 10: chorale.v1.Watermarks.watermarks:type_name -> chorale.v1.Watermark
 	14, // 11: chorale.v1.Watermarks.skips:type_name -> chorale.v1.Skip
 	13, // 12: chorale.v1.Watermark.unverified:type_name -> chorale.v1.UnverifiedRange
@@ -3542,11 +3647,11 @@ var file_chorale_v1_stream_proto_depIdxs = []int32{
 	18, // 15: chorale.v1.SubscribeResponse.trim_points:type_name -> chorale.v1.TrimPoint
 	17, // 16: chorale.v1.SubscribeResponse.deleted:type_name -> chorale.v1.DeletedTopic
 	16, // 17: chorale.v1.SubscribeResponse.deletions:type_name -> chorale.v1.Deletion
-	34, // 18: chorale.v1.Deletion.time:type_name -> google.protobuf.Timestamp
-	35, // 19: chorale.v1.Opened.report_every:type_name -> google.protobuf.Duration
-	36, // 20: chorale.v1.Opened.jumps:type_name -> chorale.v1.Jump
+	36, // 18: chorale.v1.Deletion.time:type_name -> google.protobuf.Timestamp
+	37, // 19: chorale.v1.Opened.report_every:type_name -> google.protobuf.Duration
+	38, // 20: chorale.v1.Opened.jumps:type_name -> chorale.v1.Jump
 	11, // 21: chorale.v1.Opened.watermarks:type_name -> chorale.v1.Watermarks
-	35, // 22: chorale.v1.ReportHandledResponse.report_every:type_name -> google.protobuf.Duration
+	37, // 22: chorale.v1.ReportHandledResponse.report_every:type_name -> google.protobuf.Duration
 	19, // 23: chorale.v1.ExplainResponse.opened:type_name -> chorale.v1.Opened
 	24, // 24: chorale.v1.ExplainResponse.parts:type_name -> chorale.v1.ExplainPart
 	26, // 25: chorale.v1.ExplainResponse.total:type_name -> chorale.v1.ExplainTotal
@@ -3556,26 +3661,28 @@ var file_chorale_v1_stream_proto_depIdxs = []int32{
 	25, // 29: chorale.v1.ExplainPart.stores:type_name -> chorale.v1.Store
 	23, // 30: chorale.v1.ExplainTotal.bytes:type_name -> chorale.v1.Amount
 	23, // 31: chorale.v1.ExplainTotal.messages:type_name -> chorale.v1.Amount
-	35, // 32: chorale.v1.ExplainTotal.cold:type_name -> google.protobuf.Duration
+	37, // 32: chorale.v1.ExplainTotal.cold:type_name -> google.protobuf.Duration
 	30, // 33: chorale.v1.ListTopicsResponse.topics:type_name -> chorale.v1.TopicStats
 	3,  // 34: chorale.v1.Stream.Publish:input_type -> chorale.v1.PublishRequest
 	7,  // 35: chorale.v1.Stream.Subscribe:input_type -> chorale.v1.SubscribeRequest
 	20, // 36: chorale.v1.Stream.ReportHandled:input_type -> chorale.v1.ReportHandledRequest
 	7,  // 37: chorale.v1.Stream.Explain:input_type -> chorale.v1.SubscribeRequest
 	28, // 38: chorale.v1.Stream.ListTopics:input_type -> chorale.v1.ListTopicsRequest
-	37, // 39: chorale.v1.Stream.GetStatus:input_type -> chorale.v1.GetStatusRequest
+	39, // 39: chorale.v1.Stream.GetStatus:input_type -> chorale.v1.GetStatusRequest
 	31, // 40: chorale.v1.Stream.GetProducer:input_type -> chorale.v1.GetProducerRequest
-	33, // 41: chorale.v1.Stream.OpenProducer:input_type -> chorale.v1.OpenProducerRequest
-	4,  // 42: chorale.v1.Stream.Publish:output_type -> chorale.v1.PublishResponse
-	15, // 43: chorale.v1.Stream.Subscribe:output_type -> chorale.v1.SubscribeResponse
-	21, // 44: chorale.v1.Stream.ReportHandled:output_type -> chorale.v1.ReportHandledResponse
-	22, // 45: chorale.v1.Stream.Explain:output_type -> chorale.v1.ExplainResponse
-	29, // 46: chorale.v1.Stream.ListTopics:output_type -> chorale.v1.ListTopicsResponse
-	38, // 47: chorale.v1.Stream.GetStatus:output_type -> chorale.v1.GetStatusResponse
-	32, // 48: chorale.v1.Stream.GetProducer:output_type -> chorale.v1.GetProducerResponse
-	32, // 49: chorale.v1.Stream.OpenProducer:output_type -> chorale.v1.GetProducerResponse
-	42, // [42:50] is the sub-list for method output_type
-	34, // [34:42] is the sub-list for method input_type
+	35, // 41: chorale.v1.Stream.OpenProducer:input_type -> chorale.v1.OpenProducerRequest
+	33, // 42: chorale.v1.Stream.GetCheckpoint:input_type -> chorale.v1.GetCheckpointRequest
+	4,  // 43: chorale.v1.Stream.Publish:output_type -> chorale.v1.PublishResponse
+	15, // 44: chorale.v1.Stream.Subscribe:output_type -> chorale.v1.SubscribeResponse
+	21, // 45: chorale.v1.Stream.ReportHandled:output_type -> chorale.v1.ReportHandledResponse
+	22, // 46: chorale.v1.Stream.Explain:output_type -> chorale.v1.ExplainResponse
+	29, // 47: chorale.v1.Stream.ListTopics:output_type -> chorale.v1.ListTopicsResponse
+	40, // 48: chorale.v1.Stream.GetStatus:output_type -> chorale.v1.GetStatusResponse
+	32, // 49: chorale.v1.Stream.GetProducer:output_type -> chorale.v1.GetProducerResponse
+	32, // 50: chorale.v1.Stream.OpenProducer:output_type -> chorale.v1.GetProducerResponse
+	34, // 51: chorale.v1.Stream.GetCheckpoint:output_type -> chorale.v1.GetCheckpointResponse
+	43, // [43:52] is the sub-list for method output_type
+	34, // [34:43] is the sub-list for method input_type
 	34, // [34:34] is the sub-list for extension type_name
 	34, // [34:34] is the sub-list for extension extendee
 	0,  // [0:34] is the sub-list for field type_name
@@ -3610,7 +3717,7 @@ func file_chorale_v1_stream_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_chorale_v1_stream_proto_rawDesc), len(file_chorale_v1_stream_proto_rawDesc)),
 			NumEnums:      3,
-			NumMessages:   31,
+			NumMessages:   33,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

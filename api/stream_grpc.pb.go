@@ -30,6 +30,7 @@ const (
 	Stream_GetStatus_FullMethodName     = "/chorale.v1.Stream/GetStatus"
 	Stream_GetProducer_FullMethodName   = "/chorale.v1.Stream/GetProducer"
 	Stream_OpenProducer_FullMethodName  = "/chorale.v1.Stream/OpenProducer"
+	Stream_GetCheckpoint_FullMethodName = "/chorale.v1.Stream/GetCheckpoint"
 )
 
 // StreamClient is the client API for Stream service.
@@ -70,6 +71,9 @@ type StreamClient interface {
 	// earlier instances have used. The call is safe to repeat if it names the instance. It fails with the reason FENCED
 	// if a higher instance was opened.
 	OpenProducer(ctx context.Context, in *OpenProducerRequest, opts ...grpc.CallOption) (*GetProducerResponse, error)
+	// GetCheckpoint returns the last checkpoint that a mirror or an import has stored in a topic, even if retention has
+	// deleted that message. It needs the right to subscribe to the topic, and feature level 2. Experimental.
+	GetCheckpoint(ctx context.Context, in *GetCheckpointRequest, opts ...grpc.CallOption) (*GetCheckpointResponse, error)
 }
 
 type streamClient struct {
@@ -190,6 +194,16 @@ func (c *streamClient) OpenProducer(ctx context.Context, in *OpenProducerRequest
 	return out, nil
 }
 
+func (c *streamClient) GetCheckpoint(ctx context.Context, in *GetCheckpointRequest, opts ...grpc.CallOption) (*GetCheckpointResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(GetCheckpointResponse)
+	err := c.cc.Invoke(ctx, Stream_GetCheckpoint_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 // StreamServer is the server API for Stream service.
 // All implementations must embed UnimplementedStreamServer
 // for forward compatibility.
@@ -228,6 +242,9 @@ type StreamServer interface {
 	// earlier instances have used. The call is safe to repeat if it names the instance. It fails with the reason FENCED
 	// if a higher instance was opened.
 	OpenProducer(context.Context, *OpenProducerRequest) (*GetProducerResponse, error)
+	// GetCheckpoint returns the last checkpoint that a mirror or an import has stored in a topic, even if retention has
+	// deleted that message. It needs the right to subscribe to the topic, and feature level 2. Experimental.
+	GetCheckpoint(context.Context, *GetCheckpointRequest) (*GetCheckpointResponse, error)
 	mustEmbedUnimplementedStreamServer()
 }
 
@@ -261,6 +278,9 @@ func (UnimplementedStreamServer) GetProducer(context.Context, *GetProducerReques
 }
 func (UnimplementedStreamServer) OpenProducer(context.Context, *OpenProducerRequest) (*GetProducerResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method OpenProducer not implemented")
+}
+func (UnimplementedStreamServer) GetCheckpoint(context.Context, *GetCheckpointRequest) (*GetCheckpointResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method GetCheckpoint not implemented")
 }
 func (UnimplementedStreamServer) mustEmbedUnimplementedStreamServer() {}
 func (UnimplementedStreamServer) testEmbeddedByValue()                {}
@@ -395,6 +415,24 @@ func _Stream_OpenProducer_Handler(srv interface{}, ctx context.Context, dec func
 	return interceptor(ctx, in, info, handler)
 }
 
+func _Stream_GetCheckpoint_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(GetCheckpointRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(StreamServer).GetCheckpoint(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Stream_GetCheckpoint_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(StreamServer).GetCheckpoint(ctx, req.(*GetCheckpointRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 // Stream_ServiceDesc is the grpc.ServiceDesc for Stream service.
 // It's only intended for direct use with grpc.RegisterService,
 // and not to be introspected or modified (even as a copy)
@@ -417,6 +455,10 @@ var Stream_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "OpenProducer",
 			Handler:    _Stream_OpenProducer_Handler,
+		},
+		{
+			MethodName: "GetCheckpoint",
+			Handler:    _Stream_GetCheckpoint_Handler,
 		},
 	},
 	Streams: []grpc.StreamDesc{

@@ -116,6 +116,8 @@ type removal struct {
 	// covered is the range for the tombstone. For an erasure, it includes topics whose messages have all expired. The
 	// erasure removes their names, so only this range can then show a reader that it has missed messages.
 	covered seqRange
+	// checkpoints has the topics with a checkpoint. Such a topic counts even if all its messages have expired.
+	checkpoints []string
 }
 
 // removalBy returns what one of a Delete's targets removes.
@@ -129,6 +131,14 @@ func (f *FSM) removalBy(target *topic.Filters, erase bool) removal {
 		}
 		if erase {
 			part.covered.include(block.allSeqs)
+		}
+	}
+
+	for name, c := range f.state.registers.Checkpoints(target) {
+		part.checkpoints = append(part.checkpoints, name)
+		if id, known := f.topics.Lookup(name); !known || f.lastKept(id) == 0 {
+			part.count++
+			part.seqs.include(seqRange{c.Seq, c.Seq})
 		}
 	}
 
@@ -246,6 +256,7 @@ func (f *FSM) storeDeletion(now Clock, tombstone retention.Tombstone, parts []re
 
 	f.mu.Lock()
 	f.addTombstones(tombstone, parts) // first, so that a reader that passes the deletion's seq finds them
+	f.dropCheckpoints(parts)
 	f.appendDeletionRecord(now)
 	close(f.nextDeletion)
 	f.nextDeletion = make(chan struct{})
@@ -253,6 +264,7 @@ func (f *FSM) storeDeletion(now Clock, tombstone retention.Tombstone, parts []re
 
 	f.history.Publish()
 	f.tip.Publish()
+	f.publishRegisters()
 	return f.history.CutIfFull()
 }
 

@@ -130,12 +130,13 @@ func (f *FSM) applyBatch(b *parsedBatch, out *outcomeList) {
 			continue
 		}
 
-		v := f.check(rest, n, &b.Batch, b.topics)
+		v, checkpoints := f.check(rest, n, &b.Batch, b.topics)
 		if v.Kind == Stored && !f.chargeQuotas(rest, n, &b.Batch) {
 			v = Outcome{Kind: StorageFull}
 		}
 		if v.Kind == Stored {
 			rest = f.store(rest, n, b.Topics, b.topics)
+			f.write(checkpoints)
 		} else {
 			rest = skip(rest, n)
 		}
@@ -178,12 +179,15 @@ func (f *FSM) accept(b *parsedBatch) (slot uint32, refusal Outcome) {
 }
 
 // check decides whether an atomic batch of n messages can be stored. If so, it returns Stored with the seq that the
-// first message will get. Otherwise it returns ConditionFailed, Changed, TooOld or TooManyTopics.
+// first message will get, and the writes that keep its checkpoints. Otherwise it returns ConditionFailed, Changed,
+// TooOld, TooManyTopics or StorageFull.
 //
 // A record can have two conditions. Expected is the last seq of its topic, or 0 if that has no message left. Unchanged
 // demands that no message or deletion after a seq matches some filters. TooOld means that this can't be decided.
 // Both refer to the stream before the atomic batch. Outcome.Index is the record whose condition has failed.
-func (f *FSM) check(records []byte, n int, b *message.Batch, topics []topicRef) Outcome {
+func (f *FSM) check(
+	records []byte, n int, b *message.Batch, topics []topicRef,
+) (_ Outcome, checkpoints []message.Write) {
 	rest := records
 	names := b.Topics
 	for i := range n {
@@ -193,24 +197,31 @@ func (f *FSM) check(records []byte, n int, b *message.Batch, topics []topicRef) 
 			if p := f.topicOf(r.Topic(), names, topics); p.id != topic.Unknown {
 				last = f.lastKept(p.id)
 			}
+			if name := names[r.Topic()]; f.isCheckpoint(r, names) {
+				last = max(last, f.checkpointOf(string(name)).Seq)
+				checkpoints = append(checkpoints, checkpointWrite(name, f.state.seq+1+uint64(i), r.Payload()))
+			}
 			if last != want {
-				return Outcome{Kind: ConditionFailed, Seq: last, Index: uint32(i)}
+				return Outcome{Kind: ConditionFailed, Seq: last, Index: uint32(i)}, nil
 			}
 		}
 
 		if u := b.UnchangedOf(r); u != nil {
 			if v := f.checkUnchanged(u); v.Kind != 0 {
 				v.Index = uint32(i)
-				return v
+				return v, nil
 			}
 		}
 		rest = skip(rest, 1)
 	}
 
 	if f.tooManyTopics(records, n, names, topics) {
-		return Outcome{Kind: TooManyTopics}
+		return Outcome{Kind: TooManyTopics}, nil
 	}
-	return Outcome{Kind: Stored, Seq: f.state.seq + 1}
+	if len(checkpoints) > 0 && !f.state.registers.fits(checkpoints) { // clients don't know RegistersFull
+		return Outcome{Kind: StorageFull}, nil
+	}
+	return Outcome{Kind: Stored, Seq: f.state.seq + 1}, checkpoints
 }
 
 // tooManyTopics reports whether the new topics of an atomic batch would exceed the limit of the cluster or of a

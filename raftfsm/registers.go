@@ -165,6 +165,7 @@ func (r *registers) growth(key string, value []byte) int64 {
 // fits reports whether the writes of an atomic batch stay within the limit. An atomic batch whose first register
 // exists may exceed the limit by an eighth, so that existing groups keep working while new ones are refused.
 func (r *registers) fits(writes []message.Write) bool {
+	r.begin()
 	var growth int64
 	for _, w := range writes {
 		if !w.CheckOnly {
@@ -204,7 +205,7 @@ func (f *FSM) applyWrites(b *message.Batch, topics []topicRef, writes []message.
 	if !r.fits(writes) {
 		return Outcome{Kind: RegistersFull}
 	}
-	v := f.check(b.Records, messages, b, topics) // the conditions of the messages, and the topic limit
+	v, checkpoints := f.check(b.Records, messages, b, topics) // the conditions of the messages, and the topic limit
 	if v.Kind != Stored {
 		return v
 	}
@@ -214,12 +215,18 @@ func (f *FSM) applyWrites(b *message.Batch, topics []topicRef, writes []message.
 
 	f.store(b.Records, messages, b.Topics, topics)
 	f.write(writes)
+	f.write(checkpoints)
 	return v
 }
 
 // write stores the writes of an atomic batch whose conditions hold.
 func (f *FSM) write(writes []message.Write) {
+	if len(writes) == 0 {
+		return
+	}
+
 	r := &f.state.registers
+	r.begin()
 	r.version++
 
 	for _, w := range writes {
@@ -282,10 +289,10 @@ func (s *restored) readRegisters(r *snapshotfile.Reader) {
 	txn := iradix.New[Register]().Txn()
 	var last []byte
 	for count := r.UpTo(math.MaxInt32); count > 0 && r.Err == nil; count-- {
-		key := make([]byte, r.UpTo(topic.MaxBytes))
+		key := make([]byte, r.UpTo(uint64(len(checkpointPrefix)+topic.MaxBytes)))
 		r.Full(key)
 		register := Register{Version: r.UpTo(version)}
-		register.Value = make([]byte, r.UpTo(message.MaxRegisterBytes))
+		register.Value = make([]byte, r.UpTo(checkpointSeqBytes+message.MaxPayloadBytes))
 		r.Full(register.Value)
 
 		if r.Err == nil && (bytes.Compare(key, last) <= 0 || register.Version == 0 || len(register.Value) == 0) {

@@ -9,12 +9,15 @@ import (
 	"testing"
 	"time"
 
+	"chorale/api"
 	"chorale/client"
 	"chorale/client/admin"
 	"chorale/client/mirror"
 	"chorale/internal/must"
 	"chorale/internal/wait"
 	"chorale/node/choraletest"
+
+	"google.golang.org/grpc"
 )
 
 // site is a cluster for the tests of mirrors.
@@ -202,12 +205,64 @@ func TestMirrorRefusesWithoutItsCheckpoint(t *testing.T) {
 	b.check(b.create(a, mirror.Config{From: client.AfterSeq(origin.Seq)}))
 	b.check(b.copyFrom(a, mirror.Options{}))
 	b.want("x/1 x/2")
+}
 
-	if !testing.Short() {
-		b.expire("m")
-		b.wantError(b.copyFrom(a, mirror.Options{}), mirror.ErrNoCheckpoint, "is empty")
-		b.check(b.create(a, mirror.Config{From: client.Tip()}))
+// TestMirrorOutlivesRetention lets the checkpoint's message expire, with the rights that the guide gives a mirror.
+func TestMirrorOutlivesRetention(t *testing.T) {
+	t.Parallel()
+	a, operator := newSite(t), newSite(t)
+	b := operator.as(admin.Rights{Publish: []string{"x/**", "m"}, Subscribe: []string{"m"}})
+	b.check(b.create(a, mirror.Config{}))
+	a.add("x/1")
+	b.check(b.copyFrom(a, mirror.Options{}))
+
+	a.add("x/2")
+	operator.expire("m")
+	b.wantError(b.create(a, mirror.Config{}), mirror.ErrExists, "a checkpoint")
+	opened, err := b.open(a, mirror.Options{UntilTip: true})
+	b.check(err)
+	operator.expire("m") // this time under a running instance
+	b.check(opened.Run(t.Context()))
+	operator.want("x/1 x/2")
+
+	// Deleting the topic still removes the mirror, although the topic has no message.
+	operator.expire("m")
+	preview, err := admin.New(operator.Client).PreviewDeletion(t.Context(), "m")
+	b.check(err)
+	must.Equal(t, preview.Examples, []string{"m"})
+	operator.delete("m")
+	b.wantError(b.copyFrom(a, mirror.Options{}), mirror.ErrNoCheckpoint, "is empty")
+}
+
+// TestMirrorTakesOverFromABusyInstance has the old instance commit whenever the new one has read a checkpoint.
+func TestMirrorTakesOverFromABusyInstance(t *testing.T) {
+	t.Parallel()
+	a, b := newMirroredSites(t, mirror.Config{})
+	old, err := b.open(a, mirror.Options{})
+	b.check(err)
+	ended := make(chan error, 1)
+	go func() { ended <- old.Run(t.Context()) }()
+
+	// Between reading the checkpoint and storing it again, the new instance subscribes to the source.
+	var topics []string
+	commitMore := func(
+		ctx context.Context, d *grpc.StreamDesc, cc *grpc.ClientConn, method string, open grpc.Streamer, o ...grpc.CallOption,
+	) (grpc.ClientStream, error) {
+		if method == api.Stream_Subscribe_FullMethodName {
+			topics = append(topics, fmt.Sprint("x/", len(topics)))
+			a.add(topics[len(topics)-1])
+			b.until("the old instance commits or ends", func() bool {
+				return len(ended) > 0 || old.Status().Messages == uint64(len(topics))
+			})
+		}
+		return open(ctx, d, cc, method, o...)
 	}
+	watched, options := a, []grpc.DialOption{grpc.WithChainStreamInterceptor(commitMore)}
+	watched.Client = a.cluster.Dial(client.Options{DialOptions: options})
+
+	b.check(b.copyFrom(watched, mirror.Options{}))
+	b.wantError(<-ended, mirror.ErrTakenOver, "has taken over")
+	b.want(strings.Join(topics, " "))
 }
 
 func TestMirrorsInARing(t *testing.T) {

@@ -9,18 +9,16 @@ import (
 	"time"
 
 	"chorale/client"
+	stored "chorale/client/checkpoint"
+	"chorale/internal/message"
 	"chorale/internal/topic"
 )
 
-const (
-	// checkpointHeader marks a checkpoint. Its value is the name of the topic, so the output of a program that passes on
-	// the headers of its input doesn't count as one.
-	checkpointHeader = "chorale-checkpoint"
-	// forever is how long a mirror waits for a target that is down.
-	forever = 10 * 365 * 24 * time.Hour
-)
+// forever is how long a mirror waits for a target that is down.
+const forever = 10 * 365 * 24 * time.Hour
 
-// checkpoint is all the state of a mirror. It is the payload of the last message in the mirror's topic.
+// checkpoint is all the state of a mirror. It is the payload of the last message in the mirror's topic. The target
+// keeps a copy of that, which retention doesn't delete.
 type checkpoint struct {
 	// Position says how far the source is copied. It includes the source's ID and the filters.
 	Position  client.Position `json:"position"`
@@ -31,10 +29,10 @@ type checkpoint struct {
 	Targets []string `json:"targets"`
 }
 
-// isCheckpoint reports whether a message is the checkpoint of any mirror.
+// isCheckpoint reports whether a message is the checkpoint of any mirror, or its fence.
 func isCheckpoint(d client.Delivery) bool {
 	marked := slices.ContainsFunc(d.Headers, func(h client.Header) bool {
-		return h.Key == checkpointHeader && string(h.Value) == d.Topic
+		return h.Key == message.CheckpointHeader && string(h.Value) == d.Topic
 	})
 	if !marked {
 		return false
@@ -46,16 +44,20 @@ func isCheckpoint(d client.Delivery) bool {
 }
 
 // decodeCheckpoint reads the result of checkpoints.last.
-func decodeCheckpoint(name string, last client.Delivery) (c checkpoint, err error) {
-	if last.Seq == 0 {
-		return c, fmt.Errorf("%w: the topic %s is empty: the mirror was never created, or its checkpoint "+
-			"has expired or was deleted", ErrNoCheckpoint, name)
-	}
-	if !isCheckpoint(last) {
-		return c, fmt.Errorf("%w: the topic %s ends with another message, at seq %d", ErrNoCheckpoint, name, last.Seq)
+func decodeCheckpoint(name string, last stored.Last) (c checkpoint, err error) {
+	payload := last.Message.Payload
+	isFence := isCheckpoint(last.Message) && len(payload) == 0
+	switch {
+	case last.Seq() == 0:
+		return c, fmt.Errorf("%w: the topic %s is empty: the mirror was never created, or the topic was deleted",
+			ErrNoCheckpoint, name)
+	case last.EndsWithKept(), isFence && last.Kept.Seq > 0:
+		payload = last.Kept.Payload
+	case isFence, !isCheckpoint(last.Message):
+		return c, fmt.Errorf("%w: the topic %s ends with another message, at seq %d", ErrNoCheckpoint, name, last.Seq())
 	}
 
-	decoder := json.NewDecoder(bytes.NewReader(last.Payload))
+	decoder := json.NewDecoder(bytes.NewReader(payload))
 	decoder.DisallowUnknownFields()
 	if err := decoder.Decode(&c); err != nil {
 		return c, fmt.Errorf("can't read the checkpoint in %s: %w: if a newer version has written it, use that", name, err)
@@ -90,25 +92,21 @@ func (c *checkpoints) close(ctx context.Context) {
 	_ = c.publisher.Close(ctx) // publish has returned each error
 }
 
-// last returns the last message of the topic, or the zero value, and the target's ID. Unlike Client.Get, it waits while
-// the target is down.
-func (c *checkpoints) last(ctx context.Context) (last client.Delivery, targetID string, err error) {
-	sub, err := c.target.Subscribe(ctx, client.SubscribeOptions{
-		Filters: []string{c.name}, From: client.Latest(), Until: client.AtTip(),
-		OnWait: c.onWait, OnExpired: func(client.Gap) {},
-	})
-	if err != nil {
-		return last, "", err
-	}
-	defer sub.Close()
+// last returns the end of the topic. It waits while the target is down.
+func (c *checkpoints) last(ctx context.Context) (stored.Last, error) {
+	return stored.Read(ctx, c.target, c.name, c.onWait)
+}
 
-	for d, err := range sub.Messages(ctx) {
-		if err != nil {
-			return last, "", err
-		}
-		last = d
-	}
-	return last, sub.Position().Cluster(), nil
+func (c *checkpoints) message(payload []byte, lastSeq *uint64) client.Message {
+	header := client.Header{Key: message.CheckpointHeader, Value: []byte(c.name)}
+	return client.Message{Topic: c.name, Headers: []client.Header{header}, Payload: payload, ExpectedLastSeq: lastSeq}
+}
+
+// fence fails the condition of the running instance, however often that commits. It publishes an empty message without
+// a condition, which therefore doesn't replace the target's copy of the checkpoint. Call it only if there is that copy.
+func (c *checkpoints) fence(ctx context.Context) error {
+	_, err := c.publisher.Publish(ctx, c.message(nil, nil)).Wait(ctx)
+	return err
 }
 
 // publish stores copies and a checkpoint atomically, if the topic ends at lastSeq. It returns the checkpoint's seq.
@@ -126,12 +124,7 @@ func (c *checkpoints) publish(
 	}
 
 	// The checkpoint comes last, so it ends the topic even if a copy has the same one.
-	atomicBatch := append(copies, client.Message{
-		Topic:           c.name,
-		Headers:         []client.Header{{Key: checkpointHeader, Value: []byte(c.name)}},
-		Payload:         bytes.TrimSpace(payload.Bytes()),
-		ExpectedLastSeq: &lastSeq,
-	})
+	atomicBatch := append(copies, c.message(bytes.TrimSpace(payload.Bytes()), &lastSeq))
 	ack, err := c.publisher.PublishAtomic(ctx, atomicBatch...).Wait(ctx)
 	if err != nil {
 		return 0, err

@@ -25,10 +25,10 @@ type Config struct {
 }
 
 // Create stores the first checkpoint of a mirror in the target's topic with this name. The target's token must be
-// allowed to publish and subscribe to it. The error is ErrExists if the topic has a message.
+// allowed to publish and subscribe to it. The error is ErrExists if the topic has a message or a checkpoint.
 //
-// Don't call Create at every start of a program. If the checkpoint has expired or was deleted, that would copy
-// everything again. To remove a mirror, delete its topic.
+// Don't call Create at every start of a program. If the topic was deleted, that would copy everything again.
+// To remove a mirror, delete its topic.
 func Create(ctx context.Context, source, target *client.Client, name string, c Config) error {
 	if err := c.check(); err != nil {
 		return fmt.Errorf("%w: %w", client.ErrInvalid, err)
@@ -47,10 +47,11 @@ func Create(ctx context.Context, source, target *client.Client, name string, c C
 	sub.Close()
 	first := checkpoint{Position: sub.Position(), Prefix: c.Prefix, LocalOnly: c.LocalOnly}
 
-	_, targetID, err := checkpoints.last(ctx)
+	last, err := checkpoints.last(ctx)
 	if err != nil {
 		return inTarget(err)
 	}
+	targetID := last.Cluster
 	if targetID == first.Position.Cluster() {
 		return fmt.Errorf("%w: the source and the target are the same cluster, %s: check their addresses",
 			client.ErrInvalid, targetID)
@@ -60,7 +61,8 @@ func Create(ctx context.Context, source, target *client.Client, name string, c C
 	// The last seq 0 is the condition that the topic is empty.
 	_, err = checkpoints.publish(ctx, nil, first, 0)
 	if _, exists := errors.AsType[*client.ConditionError](err); exists {
-		err = fmt.Errorf("%w: the topic %s has messages: run that mirror, or choose another name", ErrExists, name)
+		err = fmt.Errorf("%w: the topic %s has messages or a checkpoint: run that mirror, or choose another name",
+			ErrExists, name)
 	}
 	if err != nil {
 		return inTarget(err)

@@ -13,9 +13,9 @@ const (
 	commitBytes    = 2 << 20
 	commitMessages = 16_384
 
-	// Without copies, a mirror stores a checkpoint after quietSeqs of the source or after quietTime. So retention neither
-	// passes its position in the source, nor removes its checkpoint in the target. It must not store one for each new
-	// seq: a checkpoint takes a seq too, so mirrors in opposite directions would keep each other busy.
+	// Without copies, a mirror stores a checkpoint after quietSeqs of the source or after quietTime. So retention doesn't
+	// pass its position in the source. It must not store one for each new seq: a checkpoint takes a seq too, so mirrors in
+	// opposite directions would keep each other busy.
 	quietSeqs = 10_000
 	quietTime = 10 * time.Minute
 )

@@ -7,7 +7,7 @@
 //
 // A mirror is an ordinary client of both clusters. Its name is a topic of the target, which holds its checkpoints. It
 // publishes the copies and the next checkpoint atomically, on the condition that the topic still ends with the previous
-// checkpoint. So the last checkpoint always says exactly what was copied.
+// checkpoint. So the last checkpoint always says exactly what was copied. No retention policy deletes it.
 //
 // Most errors are those of package client. docs/how-to/mirrors.md is the guide.
 //
@@ -15,6 +15,7 @@
 package mirror
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -29,7 +30,7 @@ import (
 	"golang.org/x/sync/errgroup"
 )
 
-// takeOverAttempts is how often Open tries to store its checkpoint between those of another instance.
+// takeOverAttempts is how often Open tries to store its checkpoint while other instances are starting, too.
 const takeOverAttempts = 10
 
 // The error of a mirror also wraps one of these, if it comes from a cluster.
@@ -112,7 +113,7 @@ type Mirror struct {
 // Open takes over a mirror that Create has made. Earlier instances store nothing more, and end with ErrTakenOver when
 // they try. Call Run to begin copying. ctx limits only Open.
 //
-// The errors are those of Client.Subscribe, ErrNoCheckpoint, and ErrRefused if another instance writes without a pause.
+// The errors are those of Client.Subscribe, ErrNoCheckpoint, and ErrRefused if other instances keep taking over.
 // ErrOtherCluster and ErrOutOfRange mean that the source was replaced, or has lost messages that were copied. In all
 // these cases, a running instance isn't disturbed.
 func Open(ctx context.Context, source, target *client.Client, name string, o Options) (*Mirror, error) {
@@ -120,14 +121,14 @@ func Open(ctx context.Context, source, target *client.Client, name string, o Opt
 		o.OnWarning = func(w Warning) { slog.Warn(w.Text, "mirror", name) }
 	}
 
-	// An attempt also fails if the last commit of a killed instance arrives in the middle of it.
+	// An attempt fails if a commit of an earlier instance arrives in the middle of it.
 	for range takeOverAttempts {
 		m, err := takeOver(ctx, source, target, name, o)
 		if !errors.Is(err, ErrTakenOver) {
 			return m, err
 		}
 	}
-	return nil, fmt.Errorf("%w: another instance of the mirror %s is busy copying: stop it first", client.ErrRefused, name)
+	return nil, fmt.Errorf("%w: other instances of the mirror %s keep taking over: stop them", client.ErrRefused, name)
 }
 
 // takeOver reads the checkpoint, and stores it again. That fails the conditions of all earlier instances.
@@ -142,7 +143,7 @@ func takeOver(ctx context.Context, source, target *client.Client, name string, o
 		}
 	}()
 
-	last, targetID, err := checkpoints.last(ctx)
+	last, err := checkpoints.last(ctx)
 	if err != nil {
 		return nil, inTarget(err)
 	}
@@ -150,7 +151,7 @@ func takeOver(ctx context.Context, source, target *client.Client, name string, o
 	if err != nil {
 		return nil, inTarget(err)
 	}
-	if id := message.OriginID(targetID); !slices.Contains(start.Targets, id) {
+	if id := message.OriginID(last.Cluster); !slices.Contains(start.Targets, id) {
 		start.Targets = append(start.Targets, id)
 	}
 
@@ -165,17 +166,21 @@ func takeOver(ctx context.Context, source, target *client.Client, name string, o
 		}
 	}()
 
-	w := &writer{checkpoints: checkpoints, stored: start, storedAt: last.Seq}
-	if err := w.commit(ctx, chunk{position: start.Position}); err != nil {
+	w := &writer{checkpoints: checkpoints, stored: start, storedAt: last.Seq()}
+	err = w.commit(ctx, chunk{position: start.Position})
+	if errors.Is(err, ErrTakenOver) && last.Kept.Seq > 0 { // a busy instance would win each attempt
+		err = cmp.Or(checkpoints.fence(ctx), err)
+	}
+	if err != nil {
 		return nil, inTarget(err)
 	}
 
 	// The new checkpoint shows whether the target adds the publisher to each message.
-	own, _, err := checkpoints.last(ctx)
+	own, err := checkpoints.last(ctx)
 	if err != nil {
 		return nil, inTarget(err)
 	}
-	r.reserveCapacityFor(own)
+	r.reserveCapacityFor(len(own.Kept.Payload), own.Message.Publisher())
 	r.names = respell.Names{Target: target, Options: client.PublisherOptions{GiveUpAfter: forever, OnWait: o.OnTargetWait}}
 	return &Mirror{reader: r, writer: w}, nil
 }

@@ -72,9 +72,9 @@ func openReader(ctx context.Context, source *client.Client, name string, start c
 }
 
 // reserveCapacityFor learns from a stored checkpoint how much a commit has besides its copies.
-func (r *reader) reserveCapacityFor(stored client.Delivery) {
-	r.checkpointBytes = len(stored.Payload)
-	if publisher := stored.Publisher(); publisher != "" {
+func (r *reader) reserveCapacityFor(checkpointBytes int, publisher string) {
+	r.checkpointBytes = checkpointBytes
+	if publisher != "" {
 		const lengthsAndPadding = 2 * message.Align
 		r.publisherBytes = len(client.HeaderPublisher) + len(publisher) + lengthsAndPadding
 	}

@@ -68,7 +68,7 @@ func (w *writer) explain(err error) error {
 	case !ok:
 		return fmt.Errorf("%w (the source is copied up to seq %d)", err, copied)
 	case conflict.LastSeq == 0:
-		return fmt.Errorf("%w: the topic %s has expired or was deleted. This instance had copied the source up to seq %d",
+		return fmt.Errorf("%w: the topic %s was deleted. This instance had copied the source up to seq %d",
 			ErrNoCheckpoint, name, copied)
 	case conflict.LastSeq < w.storedAt:
 		return fmt.Errorf("the cluster has lost the newest checkpoints of %s: start the mirror again", name)

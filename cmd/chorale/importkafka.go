@@ -40,7 +40,6 @@ func (k *kafkaFlags) addTo(cmd *cobra.Command) {
 	f.StringVar(&o.Checkpoints, "checkpoints", "imports/kafka", "save Kafka's offsets below `topic`")
 	f.BoolVar(&o.Follow, "follow", false, "keep importing new Kafka records")
 	f.BoolVar(&o.AllowGaps, "allow-gaps", false, "continue if Kafka has deleted records before their import")
-	f.BoolVar(&o.AllowExpiry, "allow-expiry", false, "store all records again if the last checkpoint expires")
 	f.StringVar(&k.metricsAddr, "metrics-addr", "", "with --kafka, serve /metrics at this `host:port`")
 
 	f.StringVar(&c.TLS.CA, "kafka-tls-ca", "", "use TLS, with the brokers' CA in `file`, or \"system\"")

@@ -21,8 +21,8 @@ and the position (offset) up to which it has copied. Choose a topic that your ap
 read. The token for the target must be allowed to publish and subscribe to that topic. To remove
 the mirror, delete the topic.
 
-Create a mirror once, and not in a script that runs at every start. If the checkpoint had expired
-or was deleted, that script would create the mirror anew, and copy all messages a second time.
+Create a mirror once, and not in a script that runs at every start. If the topic had been
+deleted, that script would create the mirror anew, and copy all messages a second time.
 
 --from says where a new mirror starts: at the oldest message (first), with the last message of
 each topic (latest), at the next new message (tip), at a sequence number (SEQ), at a TIME, or at

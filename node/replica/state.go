@@ -58,6 +58,8 @@ type State interface {
 	// Registers returns the current registers. AwaitRegisters waits until they have a version, or ctx ends.
 	Registers() raftfsm.Registers
 	AwaitRegisters(ctx context.Context, version uint64) error
+	// Checkpoint returns the last checkpoint of a topic, even if its message has expired.
+	Checkpoint(topic string) raftfsm.Checkpoint
 }
 
 // stateMachine is the raftfsm.FSM, and tells the rest of the replica when it was restored. After a snapshot is

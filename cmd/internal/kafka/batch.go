@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"strings"
-	"time"
 
 	"chorale/client"
 	"chorale/internal/message"
@@ -17,9 +16,6 @@ const (
 	batchBytes    = 4 << 20
 	batchMessages = 16384
 )
-
-// renewAfter is how often an idle import stores its checkpoints again, in case they may expire.
-const renewAfter = 10 * time.Minute
 
 // maxNamedRecords is how many skipped records an import names. It only counts the others.
 const maxNamedRecords = 10
@@ -115,7 +111,6 @@ func (im *Import) send(ctx context.Context) error {
 	}
 
 	b := im.pending
-	renew := time.Since(im.renewed) > renewAfter
 	for _, s := range im.reader.sources {
 		checkpoint, err := encodeCheckpoint(s, im.Template)
 		switch {
@@ -123,17 +118,13 @@ func (im *Import) send(ctx context.Context) error {
 			return err
 		case len(checkpoint) > im.payloadLimit:
 			return im.tooLarge("checkpoint", checkpoint)
-		case !renew && bytes.Equal(checkpoint, s.checkpoint):
+		case bytes.Equal(checkpoint, s.checkpoint):
 			continue
 		}
 
 		s.checkpoint = checkpoint
 		b.checkpoints = append(b.checkpoints, s)
-		b.messages = append(b.messages,
-			client.Message{Topic: s.checkpointTopic, Payload: checkpoint, ExpectedLastSeq: new(s.checkpointSeq)})
-	}
-	if renew {
-		im.renewed = time.Now()
+		b.messages = append(b.messages, checkpointMessage(s))
 	}
 	if len(b.messages) == 0 {
 		return nil
@@ -166,8 +157,7 @@ func (im *Import) await(ctx context.Context) error {
 	if conflict, ok := errors.AsType[*client.ConditionError](err); ok {
 		name := b.checkpoints[conflict.Index-int(b.counts.Stored)].checkpointTopic
 		if conflict.LastSeq == 0 {
-			return fmt.Errorf("the checkpoints in %s have expired or were deleted, so a new run would store all records again",
-				name)
+			return fmt.Errorf("the checkpoints in %s were deleted, so a new run would store all records again", name)
 		}
 		return fmt.Errorf("another import has written to %s: run only one at a time", name)
 	}

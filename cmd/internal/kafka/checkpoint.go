@@ -7,9 +7,14 @@ import (
 	"fmt"
 
 	"chorale/client"
+	"chorale/client/admin"
+	stored "chorale/client/checkpoint"
+	"chorale/internal/human"
+	"chorale/internal/message"
 )
 
-// checkpoint says which records of one Kafka topic are stored. Each is complete, so retention can remove older ones.
+// checkpoint says which records of one Kafka topic are stored. Each is complete, and the cluster keeps a copy
+// of the last one, so retention can remove the messages.
 type checkpoint struct {
 	Template   Template            `json:"template"`
 	TopicID    []byte              `json:"topic_id,omitempty"`
@@ -37,6 +42,16 @@ func encodeCheckpoint(s *source, t Template) ([]byte, error) {
 	return json.Marshal(c)
 }
 
+// checkpointMessage returns the message that stores the newest checkpoint of a source.
+func checkpointMessage(s *source) client.Message {
+	// If the value were only the topic, mirrors would take the message for one of their checkpoints, and not copy it.
+	header := client.Header{Key: message.CheckpointHeader, Value: []byte("kafka " + s.checkpointTopic)}
+	return client.Message{
+		Topic: s.checkpointTopic, Headers: []client.Header{header}, Payload: s.checkpoint,
+		ExpectedLastSeq: new(s.checkpointSeq),
+	}
+}
+
 // decodeCheckpoint returns a checkpoint in which each partition has Next.
 func decodeCheckpoint(payload []byte, t Template) (c checkpoint, err error) {
 	errForeign := errors.New("its last message isn't a checkpoint of this version")
@@ -61,34 +76,41 @@ func decodeCheckpoint(payload []byte, t Template) (c checkpoint, err error) {
 
 // restore makes a source continue after its last checkpoint, if it has one.
 func (im *Import) restore(ctx context.Context, s *source) error {
-	sub, err := im.target.Subscribe(ctx, client.SubscribeOptions{
-		Filters: []string{s.checkpointTopic}, From: client.Latest(), Until: client.AtTip(),
-		OnExpired: func(client.Gap) {}, OnWait: im.Publisher.OnWait,
-	})
+	last, err := stored.Read(ctx, im.target, s.checkpointTopic, im.Publisher.OnWait)
 	if err != nil {
 		return err
 	}
-	defer sub.Close()
-
-	var last client.Delivery
-	for d, err := range sub.Messages(ctx) {
-		if err != nil {
-			return err
-		}
-		last = d
-	}
-	if last.Seq == 0 {
-		return nil
+	if last.Seq() == 0 {
+		return im.checkUnused(ctx, s.checkpointTopic)
 	}
 
-	c, err := decodeCheckpoint(last.Payload, im.Template)
+	payload := last.Message.Payload
+	if last.EndsWithKept() {
+		payload = last.Kept.Payload
+	}
+	c, err := decodeCheckpoint(payload, im.Template)
 	if err != nil {
 		return err
 	}
-	s.checkpointSeq = last.Seq
+	s.checkpointSeq = last.Seq()
 	copy(s.id[:], c.TopicID)
 	for number, p := range c.Partitions {
 		im.reader.addPartition(s, number, *p.Next)
+	}
+	return nil
+}
+
+// checkUnused returns an error if a topic without a checkpoint may have lost one. Before feature level 2, a checkpoint
+// could expire. An import then gave the topic its own policy with that limit, which reveals the loss.
+func (im *Import) checkUnused(ctx context.Context, name string) error {
+	policies, err := admin.New(im.target).Retention(ctx)
+	if err != nil {
+		return err
+	}
+
+	if own := admin.PolicyOf(policies, name); own.MaxAge > 0 || own.MaxBytes > 0 {
+		return fmt.Errorf("it has its own retention policy, but no checkpoint, so that of an older version may have "+
+			"expired. To store all of Kafka's records, first run: chorale retention delete %s", human.Argument(name))
 	}
 	return nil
 }

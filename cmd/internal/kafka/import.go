@@ -38,10 +38,9 @@ type Options struct {
 	Template    Template
 	Checkpoints string // the checkpoints of the Kafka topic T are in the topic Checkpoints/T
 
-	Follow      bool // continue after the end offsets, and wait for both sides without a limit
-	SkipBad     bool // leave out records that no message can hold
-	AllowGaps   bool // continue if Kafka has deleted records before they were imported
-	AllowExpiry bool // accept that all records are stored again if the last checkpoint expires
+	Follow    bool // continue after the end offsets, and wait for both sides without a limit
+	SkipBad   bool // leave out records that no message can hold
+	AllowGaps bool // continue if Kafka has deleted records before they were imported
 
 	Timeout   time.Duration           // how long to wait without progress
 	Publisher client.PublisherOptions // says how to wait for the cluster
@@ -69,10 +68,8 @@ type Import struct {
 	publisher    *client.Publisher
 	names        respell.Names
 	payloadLimit int
-	policies     []*admin.RetentionPolicy // for the checkpoints; to set before the first record is stored
 
 	pending, inFlight batch
-	renewed           time.Time // when all checkpoints were last sent
 	skipped           int
 
 	mu     sync.Mutex
@@ -147,19 +144,13 @@ func (im *Import) open(ctx context.Context) error {
 	im.payloadLimit = cmp.Or(int(status.GetSettings().GetPayloadLimit()), message.MaxPayloadBytes)
 
 	for _, s := range im.reader.sources {
-		var policy *admin.RetentionPolicy
-		if err = im.restore(ctx, s); err == nil {
-			policy, err = im.policyFor(ctx, s)
-		}
+		err := im.restore(ctx, s)
 		if errors.Is(err, client.ErrDenied) {
 			err = fmt.Errorf("%w\nThe token must be able to publish and to subscribe there. "+
 				"Before the first run, you can also choose other --checkpoints", err)
 		}
 		if err != nil {
 			return fmt.Errorf("can't use the topic %s for checkpoints: %w", s.checkpointTopic, cmp.Or(context.Cause(ctx), err))
-		}
-		if policy != nil {
-			im.policies = append(im.policies, policy)
 		}
 	}
 	return nil
@@ -213,9 +204,6 @@ func (im *Import) attempt(ctx context.Context, moment *time.Time) error {
 		}
 	}
 	im.changeStatus(func(s *Status) { s.Lag = im.reader.lag() })
-	if err := im.setPolicies(ctx); err != nil {
-		return err
-	}
 
 	err := im.reader.merge(ctx, func(p *partition, r *record) error { return im.add(ctx, p, r) })
 	if err != nil && !errors.As(err, new(unavailable)) && !errors.As(err, new(badRecord)) {

@@ -17,6 +17,7 @@ import (
 	"chorale/client"
 	"chorale/client/admin"
 	"chorale/internal/must"
+	"chorale/internal/wait"
 	"chorale/node/choraletest"
 
 	"github.com/twmb/franz-go/pkg/kadm"
@@ -414,53 +415,47 @@ func TestCheckpointOfFirstRelease(t *testing.T) {
 	r.wantPayloads("5 7 8")
 }
 
-func TestCheckpointCantExpire(t *testing.T) {
+// TestCheckpointOutlivesRetention lets all messages expire between the runs. The token has the rights of the guide.
+func TestCheckpointOutlivesRetention(t *testing.T) {
 	r := newRig(t, 1)
-	a := admin.New(r.cluster.Client())
-	r.imports("^0 stored: <nil>")
-	if _, err := a.SetRetention(t.Context(), admin.RetentionPolicy{Filter: "**", MaxAge: time.Hour}); err == nil {
-		t.Fatal("the cluster has accepted a policy that deletes the checkpoint")
-	}
-}
-
-func TestExpiryIsNoticed(t *testing.T) {
-	for _, wider := range []admin.RetentionPolicy{
-		{Filter: "**", MaxAge: time.Hour}, {Filter: "imports/**", MaxBytes: 1 << 30, KeepLast: 5},
-	} {
-		t.Run(wider.Filter, func(t *testing.T) {
-			r := newRig(t, 1)
-			a := admin.New(r.cluster.Client())
-			must.Get(a.SetRetention(t.Context(), wider))
-			r.produce(at(0, 1)...)
-			r.imports("^1 stored: <nil>")
-			r.imports("^0 stored: <nil>")
-			must.Equal(t, admin.PolicyOf(must.Get(a.Retention(t.Context())), "imports/t"),
-				admin.RetentionPolicy{Filter: "imports/t", MaxAge: wider.MaxAge, MaxBytes: wider.MaxBytes, KeepLast: 1})
-
-			must.Get(a.Delete(t.Context(), "imports/t"))
-			r.imports("^0 stored: .*has expired or was deleted.*--allow-expiry")
-			r.options.AllowExpiry = true
-			r.imports("^1 stored: <nil>")
-		})
-	}
-}
-
-func TestTokenWithoutAdminRight(t *testing.T) {
-	r := newRig(t, 1)
-	a := admin.New(r.cluster.Client())
-	rights := admin.Rights{Publish: []string{"**"}, Subscribe: []string{"imports/**"}}
-	secret := must.Get(a.CreateToken(t.Context(), "migration", admin.TokenOptions{Rights: rights}))
+	c := r.cluster.Client()
+	rights := admin.Rights{Publish: []string{"k/**", "imports/**"}, Subscribe: []string{"imports/**"}}
+	secret := must.Get(admin.New(c).CreateToken(t.Context(), "migration", admin.TokenOptions{Rights: rights}))
 	r.target = r.cluster.Dial(client.Options{Token: secret})
-	r.imports("^warning: .*--keep-last 1 imports/t\n0 stored: <nil>")
 
-	must.Get(a.SetRetention(t.Context(), admin.RetentionPolicy{Filter: "**", MaxAge: time.Hour}))
+	// An earlier version has stored this checkpoint, of which the cluster has no copy. A run without records renews it.
 	r.produce(at(0, 1)...)
-	r.imports("^0 stored: .*needs the admin right for imports/t.*--allow-expiry")
-	r.options.AllowExpiry = true
-	r.imports("^1 stored: <nil>")
+	const written = `{"template":"k/{key}","partitions":{"0":{"next":1}}}`
+	must.Get(c.Append(t.Context(), "imports/t", 0, client.Message{Payload: []byte(written)}))
+	r.imports("^0 stored: <nil>")
+
+	must.Get(admin.New(c).SetRetention(t.Context(), admin.RetentionPolicy{Filter: "**", MaxAge: time.Millisecond}))
+	for i := range int64(2) {
+		wait.Until(t.Context(), 10*time.Millisecond, func() bool {
+			_, err := c.Get(t.Context(), "imports/t", client.GetOptions{})
+			return errors.Is(err, client.ErrNoMessage)
+		})
+		r.produce(at(0, 2+i)...)
+		r.imports("^1 stored: <nil>")
+	}
+
+	must.Get(admin.New(c).Delete(t.Context(), "imports/**"))
+	r.imports("^3 stored: <nil>")
 
 	r.options.Checkpoints = "other"
 	r.imports("^0 stored: .*must be able to publish and to subscribe")
+}
+
+// TestCheckpointHasExpiredBeforeTheUpgrade finds only the policy that an earlier version has set.
+func TestCheckpointHasExpiredBeforeTheUpgrade(t *testing.T) {
+	r := newRig(t, 1)
+	a := admin.New(r.cluster.Client())
+	must.Get(a.SetRetention(t.Context(), admin.RetentionPolicy{Filter: "imports/t", MaxAge: time.Hour, KeepLast: 1}))
+	r.produce(at(0, 1)...)
+	r.imports("^0 stored: .*may have expired.*chorale retention delete imports/t")
+
+	must.Get(a.SetRetention(t.Context(), admin.RetentionPolicy{Filter: "imports/t"}))
+	r.imports("^1 stored: <nil>")
 }
 
 func TestBadRecords(t *testing.T) {

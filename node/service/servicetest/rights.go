@@ -60,6 +60,7 @@ var Rights = map[string]struct {
 	"ReportHandled":        {Allowed: AnyToken},
 	"GetProducer":          {Allowed: AnyToken},
 	"OpenProducer":         {"noabp", `{"producer_id":"AQAAAAAAAAAAAAAAAAAAAA==","instance":1}`, false},
+	"GetCheckpoint":        {"noasc", `{"topic":"a/x"}`, false},
 	"Send":                 {"noap", `{"messages":[{"topic":"a/x"}]}`, false},
 	"Read":                 {"noasc", `{"filters":["a/**"]}`, false},
 	"Get":                  {"noasc", `{"topic":"a/x"}`, false},

@@ -57,12 +57,17 @@ func (e *Expirer) PreviewDeletion(ctx context.Context, c raftfsm.Delete) (v Vict
 				v.Messages.Low++
 			}
 
-			if len(v.Examples) < examples || topic.Compare(t.Name, v.Examples[examples-1]) < 0 {
-				i, _ := slices.BinarySearchFunc(v.Examples, t.Name, topic.Compare)
-				v.Examples = slices.Insert(v.Examples, i, t.Name)
-				v.Examples = v.Examples[:min(len(v.Examples), examples)]
+			v.addExample(t.Name)
+		}
+		for name := range e.State.Registers().Checkpoints(target) {
+			if e.State.LastSeqOf(name) == 0 { // the checkpoint is all that retention has left of the topic
+				v.Topics++
+				v.Messages.Low++
+				v.Messages.High++
+				v.addExample(name)
 			}
 		}
+
 		// The first target has the topics themselves, and the others have their copies.
 		if n == 0 && v.Topics > 0 {
 			for _, copies := range targets[1:] {
@@ -86,4 +91,13 @@ func (e *Expirer) PreviewDeletion(ctx context.Context, c raftfsm.Delete) (v Vict
 		v.Bytes.Estimate = min(max(left.Bytes.Estimate, v.Bytes.Low), v.Bytes.High)
 	}
 	return v, nil
+}
+
+// addExample keeps a name if it is among the first.
+func (v *Victims) addExample(name string) {
+	if len(v.Examples) < examples || topic.Compare(name, v.Examples[examples-1]) < 0 {
+		i, _ := slices.BinarySearchFunc(v.Examples, name, topic.Compare)
+		v.Examples = slices.Insert(v.Examples, i, name)
+		v.Examples = v.Examples[:min(len(v.Examples), examples)]
+	}
 }
