@@ -66,7 +66,6 @@ type batch struct {
 	first         uint64 // number of the first atomic batch
 	atomicBatches []atomicBatch
 	since         time.Time // when the first atomic batch was accepted
-	sent          time.Time // when it was last sent
 	frame         api.BatchFrame
 	// uncertain says that the batch was sent and not answered, so it may be stored.
 	uncertain bool

@@ -73,6 +73,26 @@ func TestGiveUpAfter(t *testing.T) {
 	})
 }
 
+// TestFullBatchesInFlight checks that full batches are sent while smaller ones would wait, but only up to their limit.
+func TestFullBatchesInFlight(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := newCluster(t, 1)
+		c.nodes[0].onBatch = func() verdict { return mute }
+		p := publisher(t, c.dial(t, Options{StallAfter: time.Hour}), PublisherOptions{})
+		var results []*Result
+		for range fullBatchesInFlight + 2 {
+			results = append(results, p.Publish(ctx, Message{Topic: "a", Payload: make([]byte, batchBytes)}))
+		}
+
+		for i, r := range results {
+			_, err := r.Wait(ctx)
+			if wasSent := errors.Is(err, ErrUncertain); wasSent != (i < fullBatchesInFlight) {
+				t.Errorf("batch %d: %v", i, err)
+			}
+		}
+	})
+}
+
 // TestBatchBytes: the node is asked for what the option says. The rest is up to the node.
 func TestBatchBytes(t *testing.T) {
 	c := newCluster(t, 1)

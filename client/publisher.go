@@ -19,6 +19,10 @@ import (
 // which the cluster recognizes what it has already stored.
 
 const (
+	// A batch that could still grow is sent only while fewer than batchesInFlight are unanswered. Full batches gain
+	// nothing by waiting, so there can be enough of them to keep the leader's disk and its followers busy at once.
+	batchesInFlight, fullBatchesInFlight = 8, 16
+
 	maxMessages       = 16_384
 	defaultBytes      = 32 << 20
 	defaultGiveUpTime = 2 * time.Minute
@@ -76,7 +80,7 @@ type Publisher struct {
 	// filled: its messages stay in the builder until closeOpen encodes them.
 	queue   []*batch
 	sent    int
-	window  window
+	window  int // how many batches may be in flight
 	open    *batch
 	builder message.Builder
 
@@ -124,7 +128,7 @@ func (c *Client) Publisher(o PublisherOptions) (*Publisher, error) {
 		client: c, options: o, producer: o.Producer, waits: c.newWaiter(o.OnWait),
 		messages: semaphore.NewWeighted(int64(o.MaxMessages)), bytes: semaphore.NewWeighted(o.MaxBytes),
 		wake: wait.NewSignal(), ended: make(chan struct{}), moved: make(chan struct{}),
-		open: &batch{first: max(o.FirstNumber, 1)}, opened: make(chan struct{}), window: batchesInFlight,
+		open: &batch{first: max(o.FirstNumber, 1)}, opened: make(chan struct{}), window: fullBatchesInFlight,
 	}
 	if !p.given() {
 		rand.Read(p.producer[:])

@@ -182,7 +182,7 @@ func (p *Publisher) take() *batch {
 	// A batch that repeats numbers of an earlier instance may be refused for its content. The next one could be stored all
 	// the same, so it has to wait.
 	repeatInFlight := p.sent > 0 && p.queue[p.sent-1].first <= p.inherited
-	if p.sent >= int(p.window) || repeatInFlight {
+	if p.sent >= p.window || repeatInFlight {
 		return nil
 	}
 
@@ -197,9 +197,7 @@ func (p *Publisher) take() *batch {
 	if p.sent == 1 {
 		p.rearm()
 	}
-	b := p.queue[p.sent-1]
-	b.sent = time.Now()
-	return b
+	return p.queue[p.sent-1]
 }
 
 // closeOpen encodes the open batch and moves it to the queue. The caller holds the lock.
@@ -253,7 +251,7 @@ func (p *Publisher) retire(b *batch, resolve func()) {
 	p.queue = p.queue[1:]
 	p.sent = max(p.sent-1, 0)
 	p.progress = time.Now()
-	p.window = p.window.answered(p.progress.Sub(b.sent))
+	p.window = min(p.window+1, fullBatchesInFlight) // grows again after a quota has cut it to 1
 	p.rearm()
 	p.mu.Unlock()
 
@@ -308,9 +306,6 @@ func (p *Publisher) rewind(err error) {
 	for i, b := range p.queue[:p.sent] {
 		notStored := refused && (i == 0 || laterRefused)
 		b.uncertain = b.uncertain || !notStored
-	}
-	if p.sent > 0 {
-		p.window = p.window.failed()
 	}
 	p.sent = 0
 }
