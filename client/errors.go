@@ -301,8 +301,9 @@ func (n *node) failure(err error) *nodeError {
 	case codes.Unauthenticated, codes.PermissionDenied:
 		e.kind, e.retry = ErrDenied, false
 		// If the client has a TokenSource (n.renews), the next attempt may get a new secret or JWT.
-		tokenRefused := st.Code() == codes.Unauthenticated && reason != api.ReasonRevoked // that is for certificates
-		if tokenRefused && n.renews {                                                     // ConnectTimeout applies, in case no token ever works
+		// ConnectTimeout applies, in case no token ever works. ReasonRevoked is about the certificate.
+		tokenRefused := st.Code() == codes.Unauthenticated && reason != api.ReasonRevoked
+		if tokenRefused && n.renews {
 			e.retry = true
 			e.noToken = true
 			e.answered = false

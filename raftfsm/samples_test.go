@@ -93,9 +93,11 @@ var sampleCommands = map[string]any{
 	"access-certificates": access.Change{Certificates: &access.CertificateChange{
 		Revoke: []access.Revocation{sampleRevocation}, Reinstate: "key", Use: &sampleNodeKey,
 	}},
-	"access-revoke":      access.Change{Revoke: "alice"},
-	"access-rotate":      access.Change{Rotate: &access.Rotation{Name: "alice", Hash: "new", PublicKey: "new key"}},
-	"access-renew":       access.Change{Rotate: &access.Rotation{Name: "alice", Hash: "new", GraceEnd: 3, Expires: 4}, Now: 2},
+	"access-revoke": access.Change{Revoke: "alice"},
+	"access-rotate": access.Change{Rotate: &access.Rotation{Name: "alice", Hash: "new", PublicKey: "new key"}},
+	"access-renew": access.Change{
+		Rotate: &access.Rotation{Name: "alice", Hash: "new", GraceEnd: 3, Expires: 4}, Now: 2,
+	},
 	"access-revoke-keep": access.Change{Revoke: "alice", KeepProducers: true},
 	"access-limit": access.Change{
 		Limit: &access.Limit{

@@ -57,7 +57,6 @@ func (s *shop) takeOver(generation int, secret *secretFile) *gateway {
 				g.ended <- err
 				return
 			}
-			time.Sleep(time.Millisecond) // keeps the number of rows small
 		}
 	}()
 	g.wantActive()
@@ -88,7 +87,7 @@ func (g *gateway) wantRefused(reason string) {
 	})
 }
 
-// TestGatewayOutlivesItsSecrets takes an active gateway, its standbys and a consumer through each way to change a secret.
+// TestGatewayOutlivesItsSecrets takes a gateway, its standbys and a consumer through each way to change a secret.
 func TestGatewayOutlivesItsSecrets(t *testing.T) {
 	s := newShop(t, choraletest.Nodes(3))
 	operator := admin.New(s.c)

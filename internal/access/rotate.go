@@ -80,7 +80,8 @@ func (p *Policy) rotate(by *Token, r Rotation, now int64) (*Policy, error) {
 
 	earlier := append(slices.Clone(t.OldSecrets), OldSecret{t.Hash, t.PublicKey, t.Expires})
 	if r.Expires != 0 {
-		if t.Expires, err = p.renewedExpiry(by, &t, r.Expires, now); err != nil {
+		t.Expires, err = p.renewedExpiry(by, &t, r.Expires, now)
+		if err != nil {
 			return nil, err
 		}
 	}

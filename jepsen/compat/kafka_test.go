@@ -12,8 +12,8 @@ import (
 	"github.com/twmb/franz-go/pkg/kversion"
 )
 
-// startKafka is the command "kafka COUNT". It starts a fake broker, and puts its address into $KAFKA. The topic "orders"
-// has the first COUNT records of a fixed series, in two partitions. So a later broker continues an earlier one.
+// startKafka is the command "kafka COUNT". It starts a fake broker, and puts its address into $KAFKA. The topic
+// "orders" has the first COUNT records of a fixed series, in two partitions. So a broker continues an earlier one.
 func startKafka(ts *testscript.TestScript, _ bool, args []string) {
 	count, err := strconv.Atoi(args[0])
 	ts.Check(err)
@@ -25,7 +25,8 @@ func startKafka(ts *testscript.TestScript, _ bool, args []string) {
 	ts.Defer(broker.Close)
 	ts.Setenv("KAFKA", broker.ListenAddrs()[0])
 
-	producer, err := kgo.NewClient(kgo.SeedBrokers(broker.ListenAddrs()...), kgo.RecordPartitioner(kgo.ManualPartitioner()))
+	producer, err := kgo.NewClient(
+		kgo.SeedBrokers(broker.ListenAddrs()...), kgo.RecordPartitioner(kgo.ManualPartitioner()))
 	ts.Check(err)
 	defer producer.Close()
 

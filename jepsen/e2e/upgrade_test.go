@@ -23,8 +23,8 @@ import (
 // absence is long enough for the leader to notice that a member doesn't answer.
 const absence = 6 * time.Second
 
-// TestUpgrade upgrades three nodes one by one from the binary -old to this version. Unless that raises the feature level,
-// it then upgrades them to a build of this tree that knows one more level.
+// TestUpgrade upgrades three nodes one by one from the binary -old to this version. Unless that raises the feature
+// level, it then upgrades them to a build of this tree that knows one more level.
 //
 // The feature level rises when all nodes are upgraded. Until then a node can go back to the earlier version. Afterwards
 // that version refuses to start or to join, and changes nothing.

@@ -25,8 +25,8 @@ func (s *core) checkExpiry(t *access.Token) error {
 	}
 	end := time.Unix(0, t.Expires).UTC().Format(time.RFC3339)
 	if t.Replaced() {
-		return s.byClock("UNAUTHENTICATED", "this secret of token "+t.Name+" was replaced, and its grace period ended at "+end,
-			"use the new secret")
+		return s.byClock("UNAUTHENTICATED",
+			"this secret of token "+t.Name+" was replaced, and its grace period ended at "+end, "use the new secret")
 	}
 	return s.byClock("UNAUTHENTICATED", "token "+t.Name+" expired at "+end, "ask an administrator to renew it")
 }
