@@ -95,7 +95,7 @@ type Publisher struct {
 	accepted, resolved uint64        // how many atomic batches were accepted, and how many have an outcome
 	moved              chan struct{} // closed and replaced when resolved grows
 	closed             bool
-	invalid            error // the error of the invalid message that stopped the publisher
+	invalid            error // the error of the message without a number that stopped the publisher
 	failure            error // the error that ended the publisher
 	forgotten          error // set if an outcome was forgotten since the last Flush
 
@@ -151,8 +151,8 @@ func (c *Client) Publisher(o PublisherOptions) (*Publisher, error) {
 func (p *Publisher) given() bool { return p.options.Producer != (ProducerID{}) }
 
 // Publish accepts a message and returns its future outcome. If MaxMessages or MaxBytes is reached, Publish blocks
-// until there is room or ctx ends. Once the message is accepted, canceling ctx has no effect on it. Topic, headers
-// and payload are copied before Publish returns.
+// until there is room or ctx ends. Once the message is accepted, canceling ctx has no effect on it. If ctx ends
+// before that, a publisher with a Producer ends. Topic, headers and payload are copied before Publish returns.
 func (p *Publisher) Publish(ctx context.Context, m Message) *Result { return p.PublishAtomic(ctx, m) }
 
 // PublishAtomic is like Publish for several messages, which may have different topics. Either all of them are
@@ -197,11 +197,11 @@ func (p *Publisher) accept(ctx context.Context, done func(Ack, error), entries [
 	ab := atomicBatch{done, len(entries), size}
 	messages, bytes := p.weight(ab)
 	if err := p.messages.Acquire(ctx, messages); err != nil {
-		return p.waits.explain(err)
+		return p.notAccepted(err)
 	}
 	if err := p.bytes.Acquire(ctx, bytes); err != nil {
 		p.messages.Release(messages)
-		return p.waits.explain(err)
+		return p.notAccepted(err)
 	}
 
 	p.mu.Lock()
@@ -230,6 +230,16 @@ func (p *Publisher) accept(ctx context.Context, done func(Ack, error), entries [
 		p.wake.Notify()
 	}
 	return nil
+}
+
+// notAccepted returns the error for a message whose context has ended too early. The message takes no number, so a
+// named publisher ends. Otherwise the next message would take that number.
+func (p *Publisher) notAccepted(err error) error {
+	err = p.waits.explain(err)
+	if p.given() {
+		p.stopAt(err)
+	}
+	return err
 }
 
 // weight returns how much an atomic batch counts against the limits. Each result is capped at its limit. Without the
