@@ -18,10 +18,15 @@ type goDriver struct {
 }
 
 func dialGo(s *settings) driver {
-	config, err := client.TLSFiles{CA: s.tls.CA, Cert: s.tls.Cert, Key: s.tls.Key}.Config()
-	must.OK(s.t, err)
-
-	o := client.Options{TLS: config, Token: s.token, ConnectTimeout: patience}
+	o := client.Options{Token: s.token, ConnectTimeout: patience, CloseTimeout: s.CloseTimeout}
+	if s.tls.CA != "" {
+		config, err := client.TLSFiles{CA: s.tls.CA, Cert: s.tls.Cert, Key: s.tls.Key}.Config()
+		must.OK(s.t, err)
+		o.TLS = config
+	}
+	if s.tokenFile != "" {
+		o.Token, o.TokenSource = "", client.TokenFile(s.tokenFile)
+	}
 	if !s.NoCallbacks {
 		o.OnWait = s.onWait
 	}
@@ -79,28 +84,34 @@ func (s *settings) onWait(w client.Wait) {
 	}
 }
 
-func (d goDriver) publisher(o publishing) func(message) event {
+func (d goDriver) newPublisher(o publishing) (_ *client.Publisher, err error) {
 	options := client.PublisherOptions{FirstNumber: o.FirstNumber, GiveUpAfter: cmp.Or(o.GiveUpAfter, d.Deadline)}
-	var err error
 	if o.Producer != "" {
-		options.Producer, err = client.NamedProducer(o.Producer)
+		if options.Producer, err = client.NamedProducer(o.Producer); err != nil {
+			return nil, err
+		}
 	}
-	var p *client.Publisher
-	if err == nil {
-		p, err = d.client.Publisher(options)
+	return d.client.Publisher(options)
+}
+
+func goMessage(m message) client.Message {
+	out := client.Message{Topic: m.Topic, Payload: m.Payload}
+	if len(m.Header) > 0 {
+		out.Headers = []client.Header{{Key: "h", Value: m.Header}}
 	}
+	if m.Unchanged != "" {
+		out.Unchanged = &client.Unchanged{Filters: []string{m.Unchanged}, Since: m.Since}
+	}
+	return out
+}
+
+func (d goDriver) publisher(o publishing) func(message) event {
+	p, err := d.newPublisher(o)
 	return func(m message) event {
 		if err != nil {
 			return goFailure(err)
 		}
-		out := client.Message{Topic: m.Topic, Payload: m.Payload}
-		if len(m.Header) > 0 {
-			out.Headers = []client.Header{{Key: "h", Value: m.Header}}
-		}
-		if m.Unchanged != "" {
-			out.Unchanged = &client.Unchanged{Filters: []string{m.Unchanged}, Since: m.Since}
-		}
-		return goOutcome(p.Publish(d.ctx, out).Wait(d.ctx))
+		return goOutcome(p.Publish(d.ctx, goMessage(m)).Wait(d.ctx))
 	}
 }
 

@@ -17,6 +17,7 @@ import (
 	"time"
 
 	"chorale/client"
+	"chorale/internal/wait"
 	"chorale/node/choraletest"
 )
 
@@ -34,12 +35,19 @@ type member interface {
 //
 // The handler also fails while its database is away (see control). The payload "temporary" marks that error. The
 // payload "permanent" always causes an error with that mark, except in a retried letter.
+//
+// For a payload that begins with "lookup", the handler first hangs while it is blocked (see control). It then gets the
+// last message of the input's topic, and lets the client's error escape. The time limit for that is 50 ms times the
+// square of the attempt, so a slow machine succeeds later.
 type consuming struct {
 	Group, Filter, Output, DeadLetter string
 	// Defaults leaves the number of attempts as the README has it.
 	Defaults bool
 	// After is how long a message fails before it becomes a dead letter. 0 stands for the default.
 	After time.Duration
+	// Slots and Timeout are the options of these names, unless they are 0.
+	Slots   int
+	Timeout time.Duration
 }
 
 // groups breaks the connections of a member. It stores each output once, and doesn't bring a deleted group back.
@@ -218,7 +226,7 @@ func (d goDriver) consume(o consuming, report func(event)) event {
 		}
 	}
 	options := client.ConsumeOptions{
-		Group:      client.GroupOptions{Name: o.Group, Filters: []string{o.Filter}},
+		Group:      client.GroupOptions{Name: o.Group, Filters: []string{o.Filter}, Slots: o.Slots, Timeout: o.Timeout},
 		DeadLetter: o.DeadLetter, Attempts: 2, OnFailure: func(in client.Input, _ error) { overwrite(in) },
 		DeadLetterAfter: o.After,
 	}
@@ -233,7 +241,7 @@ func (d goDriver) consume(o consuming, report func(event)) event {
 	d.service.consumer, d.service.stop = consumer, stop
 	d.service.mu.Unlock()
 
-	err := consumer.Run(ctx, func(_ context.Context, in client.Input) ([]client.Message, error) {
+	err := consumer.Run(ctx, func(ctx context.Context, in client.Input) ([]client.Message, error) {
 		defer overwrite(in)
 		in.Delivery = in.Clone() // for the report and the output
 
@@ -243,6 +251,11 @@ func (d goDriver) consume(o consuming, report func(event)) event {
 		}
 		report(call)
 
+		if bytes.HasPrefix(in.Payload, []byte("lookup")) {
+			if err := d.lookUp(ctx, in); err != nil {
+				return nil, err
+			}
+		}
 		if fault := goFaults[string(in.Payload)]; fault != nil && in.Letter == 0 {
 			return nil, fault()
 		}
@@ -258,6 +271,15 @@ func (d goDriver) consume(o consuming, report func(event)) event {
 		return []client.Message{output}, nil
 	})
 	return goFailure(errors.Join(err, ctx.Err()))
+}
+
+func (d goDriver) lookUp(ctx context.Context, in client.Input) error {
+	wait.Until(d.ctx, pollEvery, func() bool { return !d.service.blocked.Load() })
+
+	ctx, cancel := context.WithTimeout(ctx, time.Duration(in.Attempt*in.Attempt)*50*time.Millisecond)
+	defer cancel()
+	_, err := d.client.Get(ctx, in.Topic, client.GetOptions{})
+	return err
 }
 
 // TestGoexit ends the goroutine of a handler. Go can't recover from that, so the member must end instead of hanging.

@@ -25,12 +25,9 @@ func javaDialer(t *testing.T) func(*settings) driver {
 		conn, err := net.Dial("tcp", "127.0.0.1:"+port)
 		must.OK(s.t, err)
 		context.AfterFunc(s.ctx, func() { conn.Close() })
-		must.OK(s.t, json.NewEncoder(conn).Encode(map[string]any{
-			"Addresses": s.http, "Token": s.token, "CA": s.tls.CA, "Cert": s.tls.Cert, "Key": s.tls.Key,
-			"ConnectTimeout": patience, "Tuning": s.tuning,
-		}))
+		must.OK(s.t, json.NewEncoder(conn).Encode(s.dialing()))
 
-		d := &processDriver{settings: s, stdin: conn, ended: make(chan struct{})}
+		d := &processDriver{settings: s, process: &process{stdin: conn, ended: make(chan struct{})}}
 		go func() {
 			defer close(d.ended)
 			eachLine(conn, d.dispatch)

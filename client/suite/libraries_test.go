@@ -23,6 +23,7 @@ type library interface {
 	driver
 	member
 	service
+	feeder
 	// create appends a message to a topic with the version 0.
 	create(m message) event
 	// publishAndClose begins to publish copies of a message, and closes at once. It then reports their outcomes.

@@ -6,6 +6,7 @@ import (
 	"io"
 	"os/exec"
 	"sync"
+	"time"
 
 	"chorale/internal/must"
 )
@@ -14,13 +15,35 @@ import (
 // each line of its input, and writes a processEvent to each line of its output.
 type processDriver struct {
 	*settings
+	*process
+	client string // which of the process's clients it drives
+}
+
+type process struct {
 	stdin io.Writer
 	calls sync.Map // from the ID to a chan processEvent
 	ended chan struct{}
 }
 
+// dialing has the options of a client in another language.
+type dialing struct {
+	Addresses        []string
+	Token, TokenFile string
+	CA, Cert, Key    string
+	ConnectTimeout   time.Duration
+	Tuning           tuning
+}
+
+func (s *settings) dialing() *dialing {
+	return &dialing{
+		Addresses: s.http, Token: s.token, TokenFile: s.tokenFile, CA: s.tls.CA, Cert: s.tls.Cert, Key: s.tls.Key,
+		ConnectTimeout: patience, Tuning: s.tuning,
+	}
+}
+
 type processCall struct {
-	ID, Name, Publisher    string
+	ID, Name               string
+	Client, Publisher      string
 	Topic, Payload, Header []byte // JSON strings can't hold all invalid topics
 	Unchanged              string
 	Since                  uint64
@@ -30,6 +53,8 @@ type processCall struct {
 	Closing                closingOptions
 	Control                control
 	Burst                  burst
+	Dialing                *dialing `json:",omitempty"`
+	Sending                sending
 }
 
 type processEvent struct {
@@ -48,13 +73,22 @@ func dialProcess(s *settings, cmd *exec.Cmd) driver {
 	must.OK(s.t, err)
 	must.OK(s.t, cmd.Start())
 
-	d := &processDriver{settings: s, stdin: stdin, ended: make(chan struct{})}
+	d := &processDriver{settings: s, process: &process{stdin: stdin, ended: make(chan struct{})}}
 	go func() {
 		defer close(d.ended)
 		eachLine(stdout, d.dispatch)
 		cmd.Wait()
 	}()
-	return d
+	return d.another(s)
+}
+
+// another creates a further client in the same process. Its waits are noted in the settings of the first one.
+func (d *processDriver) another(s *settings) driver {
+	other := &processDriver{settings: s, process: d.process, client: rand.Text()}
+	if e := other.call(processCall{Name: "dial", Dialing: s.dialing()}, nil); e.Kind != end {
+		s.t.Fatalf("dial: %s: %s", e.Kind, e.Text)
+	}
+	return other
 }
 
 func (d *processDriver) dispatch(line string) {
@@ -62,19 +96,22 @@ func (d *processDriver) dispatch(line string) {
 	if err := json.Unmarshal([]byte(line), &e); err != nil {
 		panic(err)
 	}
-	if events, ok := d.calls.Load(e.ID); ok {
+	switch events, ok := d.calls.Load(e.ID); {
+	case ok:
 		events.(chan processEvent) <- e
-	} else if e.Reason == "quota" && e.Kind == overQuota {
+	case e.Reason == "quota" && e.Kind == overQuota:
 		d.throttled.Store(true)
-	} else {
+	case e.ID == "":
 		d.outage.Store(true)
 	}
 }
 
 func (d *processDriver) call(c processCall, report func(event)) event {
 	events := make(chan processEvent, 100)
-	c.ID = rand.Text()
+	c.ID, c.Client = rand.Text(), d.client
 	d.calls.Store(c.ID, events)
+	defer d.calls.Delete(c.ID)
+
 	json.NewEncoder(d.stdin).Encode(c) // it fails only if the process has ended
 	for {
 		select {
@@ -85,6 +122,8 @@ func (d *processDriver) call(c processCall, report func(event)) event {
 			report(e.event)
 		case <-d.ended:
 			return event{Kind: unexpected, Text: "the client's process has ended"}
+		case <-d.ctx.Done():
+			return event{Kind: unexpected, Text: "the scenario has ended"}
 		}
 	}
 }

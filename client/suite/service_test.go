@@ -5,21 +5,26 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"os"
+	"path/filepath"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"chorale/client"
+	"chorale/client/admin"
 	"chorale/internal/must"
 	"chorale/internal/wait"
+	"chorale/jepsen/check/model"
 )
 
 // This file has what a service needs from a library: to get through an outage of its database, and to be operated.
 
 // A service is a driver whose client and consumers can be controlled and observed.
 type service interface {
-	// control performs an action: pause, resume or stop for a consumer, away or back for its database, or close for the
-	// client.
+	// control performs an action: pause, resume or stop for a consumer, away or back for its database, block or
+	// unblock for its handler, or close for the client.
 	control(c control) event
 	// inspect describes the client, and a consumer if the group isn't empty. The action "lag" also asks for its lag.
 	inspect(c control) inspection
@@ -124,6 +129,120 @@ func poison(s *scene) {
 	}
 }
 
+// ownErrors has a handler that uses the client while the cluster is frozen, and then while it is down. Although the
+// consumer gives up after two attempts, the client's own errors make no dead letter.
+func ownErrors(s *scene) {
+	s.GivenOnly = true
+	v := startService(s, consuming{})
+
+	var outputs []string
+	for _, begin := range []func() (end func()){s.relay.hold, s.relay.refuse} {
+		v.do("block")
+		outputs = append(outputs, fmt.Sprint("lookup ", len(outputs)))
+		input := s.putInput(outputs[len(outputs)-1])
+		s.await("the call of the handler", func() bool { return len(v.calls) > 0 && (<-v.calls).Seq == input.Seq })
+		before := v.driver.inspect(control{Group: s.root + "/group"})
+
+		end := sync.OnceFunc(begin())
+		defer end()
+		v.do("unblock")
+		v.awaitInspection("", func(i inspection) bool { return i.Failures >= before.Failures+2 })
+		end()
+
+		v.awaitInspection("", func(i inspection) bool { return i.Handled > before.Handled || i.DeadLetters > 0 })
+		if len(s.loaded("failed/_dead/"+input.Topic)) > 0 {
+			s.t.Fatal("an outage of the cluster has made a dead letter")
+		}
+		s.awaitGroup(outputs, nil)
+	}
+}
+
+// hungHandler has a handler hang in one of its member's slots. The group still handles the messages of all other slots.
+// It has a second member, because the blocking Python client has only one thread for its handler.
+func hungHandler(s *scene) {
+	o := consuming{
+		Group: s.root + "/group", Filter: s.root + "/in/*", Output: s.root + "/out", Slots: 8, Timeout: time.Second,
+	}
+	hanging, calls := s.library(), make(chan event, 100)
+	hanging.control(control{o.Group, "block"})
+	go hanging.consume(o, func(e event) { calls <- e })
+	hung := s.put(s.message("in/hung", "lookup"))
+	s.receive(calls, hung)
+	go s.library().consume(o, func(event) {})
+
+	// The second member takes only half of the slots, so put a message into each.
+	var want []string
+	used := map[int]bool{model.Slot(hung.Topic, o.Slots): true}
+	for i := 0; len(used) < o.Slots; i++ {
+		m := s.message(fmt.Sprint("in/", i), fmt.Sprint(i))
+		if slot := model.Slot(m.Topic, o.Slots); !used[slot] {
+			used[slot], want = true, append(want, string(m.Payload))
+			s.put(m)
+		}
+	}
+	s.await("the outputs of the other slots", func() bool {
+		got := s.loaded("out")
+		return !slices.ContainsFunc(want, func(payload string) bool { return !slices.Contains(got, payload) })
+	})
+
+	hanging.control(control{o.Group, "unblock"})
+	s.await("the last output", func() bool { return slices.Contains(s.loaded("out"), "lookup") })
+	must.Equal(s.t, len(s.loaded("out")), o.Slots)
+}
+
+// useTokenFile makes later clients read their token from a file. TypeScript and Java use a function for that.
+func (s *scene) useTokenFile() {
+	s.tokenFile = filepath.Join(s.t.TempDir(), "token")
+	must.OK(s.t, s.saveToken(s.token))
+}
+
+func (s *scene) saveToken(secret string) error {
+	draft := s.tokenFile + ".new"
+	return errors.Join(os.WriteFile(draft, []byte(secret+"\n"), 0o600), os.Rename(draft, s.tokenFile))
+}
+
+// rotate ends the token's secret, and returns the next one.
+func (s *scene) rotate() (secret string) {
+	s.t.Helper()
+	s.admin(func(c *client.Client) (err error) {
+		secret, err = admin.New(c).RotateToken(s.ctx, s.tokenName)
+		return err
+	})
+	return secret
+}
+
+// secrets changes a secret before the token's file has the new one. The client says that it is disconnected, and waits
+// as in an outage. It then continues with the same producer. A client with a fixed token fails instead.
+func secrets(s *scene) {
+	fixed := s.dial()
+	s.useTokenFile()
+	s.Watch = true
+	v := operated{serviceScene: startService(s, consuming{})}
+	p := v.driver.publisher(publishing{Producer: "p"})
+	events, fixedEvents := follow(v.driver, reading{Filter: s.root + "/in"}), follow(fixed, reading{Filter: s.root + "/in"})
+	<-events // the input of startService
+	<-fixedEvents
+	s.receive(events, s.publish(p, s.message("in", "a")))
+	<-fixedEvents
+	v.awaitState("connected")
+
+	secret := s.rotate()
+	s.receive(fixedEvents, event{Kind: denied})
+	s.expect(fixed.latest(s.root), event{Kind: denied})
+	s.expect(fixed.publisher(publishing{})(s.message("in", "denied")), event{Kind: denied})
+
+	b := s.message("in", "b")
+	outcome := start(p, b)
+	v.awaitState("disconnected")
+	s.quiet(outcome, time.Second)
+
+	must.OK(s.t, s.saveToken(secret))
+	s.receive(events, s.acked(<-outcome, b))
+	v.awaitState("connected")
+	s.awaitGroup([]string{"a", "b"}, nil)
+	s.expect(v.driver.feed(publishing{Producer: "p"}).open(), event{Kind: end, Seq: 2})
+}
+
 // pauses pauses a consumer. It keeps its slot, shows its lag, and can stop without being resumed.
 func pauses(s *scene) {
 	v := startService(s, consuming{})
@@ -168,6 +287,7 @@ type goService struct {
 	consumer  *client.Consumer
 	stop      context.CancelFunc
 	away      bool
+	blocked   atomic.Bool
 	publisher *client.Publisher
 }
 
@@ -210,6 +330,8 @@ func (d goDriver) control(c control) event {
 		g.stop()
 	case "away", "back":
 		g.away = c.Action == "away"
+	case "block", "unblock":
+		g.blocked.Store(c.Action == "block")
 	}
 	return event{Kind: end}
 }

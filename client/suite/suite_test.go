@@ -4,6 +4,7 @@ package suite
 import (
 	"context"
 	"crypto/rand"
+	"flag"
 	"fmt"
 	"io"
 	"log"
@@ -54,6 +55,7 @@ type settings struct {
 	binary    string
 	api, http []string
 	token     string
+	tokenFile string // replaces token; only for libraries
 	tls       certs.Files
 	tuning
 	// The driver sets these when the client says why it waits.
@@ -73,12 +75,16 @@ type tuning struct {
 	GivenOnly bool
 	// Watch gives the client a callback for its state.
 	Watch bool
+	// CloseTimeout limits how long closing waits for pending publishes.
+	CloseTimeout time.Duration
 }
 
 type publishing struct {
 	Producer    string
 	FirstNumber uint64
 	GiveUpAfter time.Duration
+	// Timeout limits each call of a feed.
+	Timeout time.Duration
 }
 
 type reading struct {
@@ -123,6 +129,7 @@ const (
 	warning   = "warning"
 	end       = "end"
 
+	canceled     = "canceled"
 	changed      = "changed"
 	closed       = "closed"
 	denied       = "denied"
@@ -136,6 +143,7 @@ const (
 	otherCluster = "other cluster"
 	outOfRange   = "out of range"
 	overQuota    = "over quota"
+	partial      = "partial" // some messages of a call have failed
 	unavailable  = "unavailable"
 	uncertain    = "uncertain"
 	unexpected   = "unexpected error"
@@ -158,7 +166,7 @@ func TestClients(t *testing.T) {
 	if testing.Short() {
 		t.Skip("slow: use make test-all")
 	}
-	binary := procstest.Build(t)
+	binary := build(t)
 	shared := startCluster(t, binary, 3)
 	drivers["java"] = javaDialer(t)
 	log.SetOutput(&logs) // package slog writes there, too
@@ -207,6 +215,15 @@ const (
 	httpPrefix = "/chorale" // the shipped proxies use it; a node also answers without it
 )
 
+var prebuilt = flag.String("chorale", "", "for TestClients and TestSeeds: the binary of the nodes, instead of a new build")
+
+func build(t *testing.T) (binary string) {
+	if *prebuilt != "" {
+		return *prebuilt
+	}
+	return procstest.Build(t)
+}
+
 func startCluster(t *testing.T, binary string, nodes int) *procs.Cluster {
 	flags := []string{"--election-timeout", "1s", "--tip-size", "16MiB", "--http-prefix", httpPrefix}
 	return procstest.Start(t, procstest.Options{Binary: binary, Nodes: nodes, Secure: true, Flags: flags})
@@ -234,10 +251,10 @@ func newScene(t *testing.T, binary string, cluster *procs.Cluster, dial func(*se
 	t.Cleanup(cancel)
 	s := &scene{cluster: cluster, newDriver: dial, root: rand.Text()}
 	s.settings = &settings{t: t, ctx: ctx, binary: binary}
-	s.tls.CA = cluster.Certs.Files(certs.CAName).CA
-	for _, n := range cluster.Nodes {
-		s.api, s.http = append(s.api, s.relay.listen(t, n.API)), append(s.http, s.relay.listen(t, n.HTTP))
+	if cluster.Certs != "" {
+		s.tls.CA = cluster.Certs.Files(certs.CAName).CA
 	}
+	s.api, s.http = s.relay.listenToAll(t, cluster)
 	s.grant(s.all())
 	return s
 }
@@ -354,7 +371,22 @@ type relay struct {
 	listeners []net.Listener
 	links     []*link
 	frozen    bool
-	silent    []string // the addresses of a node whose answers are dropped
+	silent    []string     // the addresses of a node whose answers are dropped
+	outages   atomic.Int32 // while there are any, it closes new connections
+	gate      sync.RWMutex // while it is locked, no bytes pass
+}
+
+// gated writes when the gate of its relay is open.
+type gated struct {
+	relay *relay
+	to    io.Writer
+}
+
+func (g gated) Write(b []byte) (int, error) {
+	g.relay.gate.RLock()
+	to := g.to
+	g.relay.gate.RUnlock()
+	return to.Write(b)
 }
 
 type link struct {
@@ -369,6 +401,14 @@ func (l *link) Write(b []byte) (int, error) {
 		return len(b), nil
 	}
 	return l.client.Write(b)
+}
+
+// listenToAll returns addresses that lead to the nodes of a cluster.
+func (r *relay) listenToAll(t *testing.T, cluster *procs.Cluster) (api, http []string) {
+	for _, n := range cluster.Nodes {
+		api, http = append(api, r.listen(t, n.API)), append(http, r.listen(t, n.HTTP))
+	}
+	return api, http
 }
 
 // listen returns an address that leads to a node's address.
@@ -387,6 +427,10 @@ func (r *relay) listenAt(t *testing.T, own, address string) string {
 
 	go func() {
 		for front, err := listener.Accept(); err == nil; front, err = listener.Accept() {
+			if r.outages.Load() > 0 {
+				front.Close()
+				continue
+			}
 			back, err := net.Dial("tcp", address)
 			if err != nil {
 				front.Close()
@@ -397,8 +441,8 @@ func (r *relay) listenAt(t *testing.T, own, address string) string {
 			l.muted.Store(r.frozen || slices.Contains(r.silent, address))
 			r.links = append(r.links, l)
 			r.mu.Unlock()
-			go func() { io.Copy(back, front); back.Close() }()
-			go func() { io.Copy(l, back); front.Close() }()
+			go func() { io.Copy(gated{r, back}, front); back.Close() }()
+			go func() { io.Copy(gated{r, l}, back); front.Close() }()
 		}
 	}()
 	return listener.Addr().String()
@@ -421,6 +465,20 @@ func (r *relay) freeze() {
 	r.frozen = true
 	r.mu.Unlock()
 	r.mute()
+}
+
+// hold keeps back all bytes until release is called. As with a frozen node, a request can then arrive after its sender
+// has given up.
+func (r *relay) hold() (release func()) {
+	r.gate.Lock()
+	return sync.OnceFunc(r.gate.Unlock)
+}
+
+// refuse closes all connections, and also new ones until restore is called.
+func (r *relay) refuse() (restore func()) {
+	r.outages.Add(1)
+	r.cut()
+	return func() { r.outages.Add(-1) }
 }
 
 // silence freezes one node. The one that was silent before works again, but has lost its connections.

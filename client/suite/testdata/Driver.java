@@ -1,6 +1,7 @@
 package chorale;
 
 import static java.nio.charset.StandardCharsets.UTF_8;
+import static java.util.concurrent.TimeUnit.MILLISECONDS;
 
 import java.io.BufferedReader;
 import java.io.IOException;
@@ -9,6 +10,7 @@ import java.io.OutputStream;
 import java.io.StringWriter;
 import java.net.InetAddress;
 import java.net.ServerSocket;
+import java.nio.file.Files;
 import java.nio.file.Path;
 import java.time.Duration;
 import java.util.ArrayList;
@@ -18,7 +20,9 @@ import java.util.HashMap;
 import java.util.List;
 import java.util.Locale;
 import java.util.Map;
+import java.util.concurrent.CancellationException;
 import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.CompletionException;
 import java.util.concurrent.ConcurrentHashMap;
 import java.util.concurrent.CopyOnWriteArrayList;
 import java.util.stream.Stream;
@@ -34,11 +38,14 @@ import tools.jackson.core.json.JsonFactory;
  */
 final class Driver {
     private static final Map<Class<?>, String> KINDS = Map.ofEntries(
+            Map.entry(BatchException.class, "partial"),
+            Map.entry(CancellationException.class, "canceled"),
             Map.entry(ClosedException.class, "closed"),
             Map.entry(ConditionException.class, "changed"),
             Map.entry(DeniedException.class, "denied"),
             Map.entry(ExpiredException.class, "expired"),
             Map.entry(FencedException.class, "fenced"),
+            Map.entry(InterruptException.class, "canceled"),
             Map.entry(InvalidException.class, "invalid"),
             Map.entry(NoGroupException.class, "no group"),
             Map.entry(NumberReusedException.class, "number reused"),
@@ -77,6 +84,7 @@ final class Driver {
     private final Map<String, GroupConsumer> consumers = new ConcurrentHashMap<>();
     private final List<String> changes = new CopyOnWriteArrayList<>();
     private volatile boolean databaseIsAway;
+    private volatile boolean blocked;
 
     private Driver(OutputStream output, Json settings) {
         this.output = output;
@@ -116,6 +124,9 @@ final class Driver {
         if (tuning.number("Deadline") > 0) {
             options.giveUpAfter(Duration.ofNanos(tuning.number("Deadline")));
         }
+        if (tuning.number("CloseTimeout") > 0) {
+            options.closeTimeout(Duration.ofNanos(tuning.number("CloseTimeout")));
+        }
         if (tuning.flag("Patient")) {
             options.stallTimeout(Duration.ofHours(1));
         }
@@ -129,6 +140,9 @@ final class Driver {
             });
         }
 
+        if (!settings.text("TokenFile").isEmpty()) {
+            return options.token(() -> Files.readString(Path.of(settings.text("TokenFile"))));
+        }
         if (settings.text("Token").isEmpty()) {
             return options.tlsCert(Path.of(settings.text("Cert")), Path.of(settings.text("Key")));
         }
@@ -150,6 +164,8 @@ final class Driver {
         try {
             return switch (call.text("Name")) {
                 case "publish" -> publish(call);
+                case "open_feed" -> Map.of("Kind", "end", "Seq", publisherOf(call).open());
+                case "send" -> send(call);
                 case "subscribe" -> subscribe(call);
                 case "consume" -> consume(call);
                 case "create" -> create(call);
@@ -166,7 +182,7 @@ final class Driver {
         }
     }
 
-    private Map<String, Object> publish(Json call) {
+    private static Message message(Json call) {
         Message message = Message.of(topic(call), bytes(call, "Payload"));
         if (bytes(call, "Header").length > 0) {
             message = message.withHeader("h", bytes(call, "Header"));
@@ -174,15 +190,52 @@ final class Driver {
         if (!call.text("Unchanged").isEmpty()) {
             message = message.withUnchanged(call.number("Since"), call.text("Unchanged"));
         }
+        return message;
+    }
 
-        var publisher = publishers.computeIfAbsent(call.text("Publisher"), id -> publisher(call.object("Publishing")));
-        Ack ack = publisher.publish(message);
+    private static Map<String, Object> acknowledged(Ack ack) {
         return Map.of("Kind", ack.duplicate() ? "duplicate" : "stored", "Seq", ack.seq());
+    }
+
+    private Map<String, Object> publish(Json call) {
+        return acknowledged(publisherOf(call).publish(message(call)));
+    }
+
+    private Map<String, Object> send(Json call) {
+        Json o = call.object("Sending");
+        Publisher publisher = publisherOf(call);
+        List<Message> messages = o.list("Messages", Json.class).stream().map(Driver::message).toList();
+        if (o.text("Cancel").equals("before")) {
+            Thread.currentThread().interrupt();
+        }
+
+        try {
+            if (o.text("Method").equals("many")) {
+                return acknowledged(publisher.publishMany(messages).getFirst());
+            }
+            boolean atomic = o.text("Method").equals("atomic");
+            var future = atomic ? publisher.publishAtomicAsync(messages) : publisher.publishAsync(messages.getFirst());
+            emit(call.text("ID"), true, Map.of());
+            if (o.text("Cancel").equals("after")) {
+                future.cancel(true);
+            }
+            return acknowledged(future.join());
+        } catch (RuntimeException e) {
+            Throwable error = e instanceof CompletionException ? e.getCause() : e;
+            return Map.of("Kind", KINDS.getOrDefault(error.getClass(), "unexpected error"), "Text", error.toString());
+        }
+    }
+
+    private Publisher publisherOf(Json call) {
+        return publishers.computeIfAbsent(call.text("Publisher"), id -> publisher(call.object("Publishing")));
     }
 
     private Publisher publisher(Json o) {
         Duration limit = Duration.ofNanos(o.number("GiveUpAfter"));
         Client own = limit.isZero() ? client : Client.dial(options().giveUpAfter(limit));
+        if (o.number("Timeout") > 0) {
+            own = own.withTimeout(Duration.ofNanos(o.number("Timeout")));
+        }
         if (o.number("FirstNumber") > 0) {
             return own.publisher(o.text("Producer"), o.number("FirstNumber"));
         }
@@ -250,6 +303,9 @@ final class Driver {
         if (o.number("After") > 0) {
             options.deadLetterAfter(Duration.ofNanos(o.number("After")));
         }
+        if (o.number("Slots") > 0) {
+            options.slots((int) o.number("Slots")).timeout(Duration.ofNanos(o.number("Timeout")));
+        }
 
         GroupConsumer consumer = client.consumer(options);
         consumers.put(o.text("Group"), consumer);
@@ -262,6 +318,9 @@ final class Driver {
 
             String payload = input.message().text();
             overwrite(input.message());
+            if (payload.startsWith("lookup")) {
+                lookUp(input);
+            }
             useDatabase(payload, input);
             if (FAULTS.containsKey(payload) && input.letter() == 0) {
                 return FAULTS.get(payload).handle(input);
@@ -272,6 +331,13 @@ final class Driver {
             return List.of(Message.of(payload.equals("foreign") ? "foreign" : o.text("Output"), payload));
         });
         return Map.of("Kind", "end");
+    }
+
+    private void lookUp(Input input) {
+        while (blocked) {
+            new CompletableFuture<>().completeOnTimeout(null, 50, MILLISECONDS).join(); // no interrupt ends the hang
+        }
+        client.withTimeout(Duration.ofMillis(50L * input.attempt() * input.attempt())).get(input.message().topic());
     }
 
     private void useDatabase(String payload, Input input) throws IOException {
@@ -293,6 +359,8 @@ final class Driver {
             case "close" -> client.close();
             case "away" -> databaseIsAway = true;
             case "back" -> databaseIsAway = false;
+            case "block" -> blocked = true;
+            case "unblock" -> blocked = false;
             default -> {
                 // There is nothing to do.
             }
@@ -395,7 +463,7 @@ final class Driver {
     private static Map<String, Object> failure(Throwable e) {
         // Revoking the token or closing during a publish leaves its outcome unknown.
         boolean cutShort = e.getCause() instanceof DeniedException || e.getCause() instanceof ClosedException;
-        Throwable cause = cutShort ? e.getCause() : e;
+        Throwable cause = e instanceof UncertainException && cutShort ? e.getCause() : e;
         return Map.of("Kind", KINDS.getOrDefault(cause.getClass(), "unexpected error"), "Text", e.toString());
     }
 
