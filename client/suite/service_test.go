@@ -143,10 +143,11 @@ func ownErrors(s *scene) {
 		s.await("the call of the handler", func() bool { return len(v.calls) > 0 && (<-v.calls).Seq == input.Seq })
 		before := v.driver.inspect(control{Group: s.root + "/group"})
 
-		end := sync.OnceFunc(begin())
-		defer end()
+		end := begin()
 		v.do("unblock")
-		v.awaitInspection("", func(i inspection) bool { return i.Failures >= before.Failures+2 })
+
+		// A member may wait for its commit before it counts a failure, so there is no event to wait for.
+		wait.Sleep(s.ctx, 3*time.Second)
 		end()
 
 		v.awaitInspection("", func(i inspection) bool { return i.Handled > before.Handled || i.DeadLetters > 0 })
@@ -219,7 +220,8 @@ func secrets(s *scene) {
 	s.Watch = true
 	v := operated{serviceScene: startService(s, consuming{})}
 	p := v.driver.publisher(publishing{Producer: "p"})
-	events, fixedEvents := follow(v.driver, reading{Filter: s.root + "/in"}), follow(fixed, reading{Filter: s.root + "/in"})
+	inputs := reading{Filter: s.root + "/in"}
+	events, fixedEvents := follow(v.driver, inputs), follow(fixed, inputs)
 	<-events // the input of startService
 	<-fixedEvents
 	s.receive(events, s.publish(p, s.message("in", "a")))

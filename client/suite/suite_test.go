@@ -215,7 +215,7 @@ const (
 	httpPrefix = "/chorale" // the shipped proxies use it; a node also answers without it
 )
 
-var prebuilt = flag.String("chorale", "", "for TestClients and TestSeeds: the binary of the nodes, instead of a new build")
+var prebuilt = flag.String("chorale", "", "for TestClients and TestSeeds: the nodes' binary, instead of a new build")
 
 func build(t *testing.T) (binary string) {
 	if *prebuilt != "" {

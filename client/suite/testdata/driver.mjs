@@ -106,9 +106,8 @@ async function send(d, call, report) {
   const method = {"": "publish", "many": "publishMany", "atomic": "publishAtomic"}[Method];
   const result = publisherOf(d, call)[method](Method ? messages : messages[0], options);
   report({Kind: ""});
-  return result.then((acks) => acknowledged(Method === "many" ? acks[0] : acks), (error) => {
-    return {Kind: kinds[error.name] || "unexpected error", Text: error.stack};
-  });
+  return result.then((acks) => acknowledged(Method === "many" ? acks[0] : acks),
+    (error) => { return {Kind: kinds[error.name] || "unexpected error", Text: error.stack}; });
 }
 
 async function subscribe(d, {Topic, Reading}, report) {
