@@ -83,9 +83,13 @@ class Streak:
     def __init__(self) -> None:
         self._since: float | None = None
 
-    def add(self, resumed_at: float) -> float:
-        """Note a failure. Return the seconds since the first one that came after the consumer's last pause."""
+    def add(self, error: BaseException, resumed_at: float) -> float:
+        """Note a failure. Return the seconds since the first one after the last pause or temporary error."""
         now = time.monotonic()
         if self._since is None or self._since < resumed_at:
             self._since = now
-        return now - self._since
+        seconds = now - self._since
+
+        if is_permanent(error) is False:  # or the first other error after a long outage would make a dead letter
+            self._since = None
+        return seconds

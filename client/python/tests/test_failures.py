@@ -88,7 +88,13 @@ class RulesTest(unittest.TestCase):
     def test_the_clock_begins_again_after_a_pause(self):
         streak = Streak()
         with mock.patch("time.monotonic", side_effect=[10, 30, 500, 510]):
-            self.assertEqual([streak.add(resumed_at) for resumed_at in (0, 0, 400, 400)], [0, 20, 0, 10])
+            self.assertEqual([streak.add(OSError(), resumed_at) for resumed_at in (0, 0, 400, 400)], [0, 20, 0, 10])
+
+    def test_the_clock_begins_again_after_a_temporary_error(self):
+        for outage in TemporaryError(), chorale.UnavailableError():
+            streak = Streak()
+            with mock.patch("time.monotonic", side_effect=[10, 30, 500, 510]):
+                self.assertEqual([streak.add(e, 0) for e in (OSError(), outage, OSError(), OSError())], [0, 20, 0, 10])
 
 
 class ConsumerTest(unittest.TestCase):

@@ -15,7 +15,7 @@ const marks = [PermanentError, TemporaryError, UnavailableError, UncertainError]
 export class Streak {
   readonly #group: Group;
   readonly #isLetter: boolean;
-  #since?: number; // the first failure, or the first after the last pause
+  #since?: number; // the first failure, or the first after the last pause or temporary error
 
   /** `isLetter` says that the message is the retry of a dead letter. */
   constructor(group: Group, isLetter: boolean) {
@@ -30,7 +30,11 @@ export class Streak {
     if (this.#since === undefined || pause.happenedSince(this.#since)) this.#since = now;
 
     const mark = findMark(error);
-    if (mark) return mark instanceof PermanentError;
+    if (mark instanceof PermanentError) return true;
+    if (mark) {
+      this.#since = undefined; // or the first other error after a long outage would make a dead letter
+      return false;
+    }
 
     // Fewer attempts than by default ask to give up quickly. A letter is out of order already, and holds up others.
     const {attempts = defaultAttempts} = options;
@@ -43,7 +47,8 @@ export class Streak {
 function findMark(error: unknown): Error | undefined {
   try {
     for (let i = 0; error && i < maxCauses; i++) {
-      if (marks.some((mark) => error instanceof mark)) return error as Error;
+      const isForgotten = (error as UncertainError).code === "OUTCOME_FORGOTTEN"; // that is an answer, and stays
+      if (!isForgotten && marks.some((mark) => error instanceof mark)) return error as Error;
       error = (error as Error).cause;
     }
   } catch {

@@ -11,8 +11,9 @@ final class Streak {
 
     private final GroupMember consumer;
     private final LongSupplier clock;
-    private long since; // the first failure, or the first after the last pause
+    private long since; // the first failure, or the first after the last pause or temporary error
     private long pauses;
+    private boolean wasTemporary; // the last failure
 
     /** Create it at the first failure. The clock counts nanoseconds. */
     Streak(GroupMember consumer, LongSupplier clock) {
@@ -25,7 +26,7 @@ final class Streak {
     /** Reports whether the message becomes a dead letter after this attempt. */
     boolean givesUp(boolean isRetriedLetter, int attempt, Throwable failure) {
         ConsumerOptions options = consumer.options;
-        if (pauses != consumer.pauses.get()) {
+        if (wasTemporary || pauses != consumer.pauses.get()) {
             pauses = consumer.pauses.get();
             since = clock.getAsLong();
         }
@@ -34,6 +35,7 @@ final class Streak {
         }
 
         Throwable mark = outermostMark(failure);
+        wasTemporary = mark != null && !(mark instanceof PermanentException);
         if (mark != null) {
             return mark instanceof PermanentException;
         }
@@ -58,7 +60,8 @@ final class Streak {
 
     /** Reports whether an error says if the message is to blame. An outage that a call of the handler meets does. */
     private static boolean isMark(Throwable failure) {
-        boolean isOutage = failure instanceof UnavailableException || failure instanceof UncertainException;
+        boolean isUnanswered = failure instanceof UncertainException e && !e.code().equals("OUTCOME_FORGOTTEN");
+        boolean isOutage = isUnanswered || failure instanceof UnavailableException;
         return isOutage || failure instanceof TemporaryException || failure instanceof PermanentException;
     }
 }

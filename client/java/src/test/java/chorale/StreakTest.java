@@ -26,7 +26,20 @@ class StreakTest {
             assertFalse(streak.givesUp(true, 9, new CompletionException(cause)));
             assertTrue(streak.givesUp(false, 9, new PermanentException(cause)));
         }
-        assertTrue(streak.givesUp(false, 9, new DeniedException("DENIED", "no right")));
+        assertTrue(streak.givesUp(true, 9, new DeniedException("DENIED", "no right")));
+        assertTrue(streak.givesUp(true, 9, new UncertainException("OUTCOME_FORGOTTEN", "too old")));
+    }
+
+    @Test
+    void theTimeBeginsAgainAfterATemporaryError() {
+        var streak = new Streak(consumer, clock::get);
+        assertFalse(streak.givesUp(false, 3, new UnavailableException("down")));
+
+        clock.addAndGet(HOUR);
+        assertFalse(streak.givesUp(false, 4, outage));
+
+        clock.addAndGet(HOUR);
+        assertTrue(streak.givesUp(false, 5, outage));
     }
 
     @Test
