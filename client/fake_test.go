@@ -52,6 +52,7 @@ type fakeCluster struct {
 	id           string
 	nodes        []*fakeNode
 	payloadLimit int
+	refusal      api.Outcome_Kind    // if set, the outcome of each new atomic batch
 	members      []*api.MemberStatus // what the nodes say of each other
 
 	script sync.Mutex // orders the hooks; taken before mu
@@ -183,6 +184,7 @@ func (c *fakeCluster) atomicBatch(b message.Batch, atomicBatch []message.Record)
 		return o
 	}
 	out := &api.Outcome{Kind: api.Outcome_STORED, Seq: uint64(len(c.records)) + 1, AtomicBatches: 1}
+	out.Kind = cmp.Or(c.refusal, out.Kind)
 	for i, r := range atomicBatch {
 		if want, ok := r.Expected(); ok {
 			if got := c.last[c.topic(string(b.Topics[r.Topic()]))]; got != want {

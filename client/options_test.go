@@ -243,16 +243,35 @@ func TestDefaultLimits(t *testing.T) {
 	})
 }
 
+// TestFlushReportsALimit: a feed that only checks Flush or Close learns of a row that has taken a number in vain.
+func TestFlushReportsALimit(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		for kind, want := range map[api.Outcome_Kind]error{
+			api.Outcome_STORAGE_FULL: ErrStorageFull, api.Outcome_TOO_MANY_TOPICS: ErrTooManyTopics,
+			api.Outcome_CONDITION_FAILED: nil,
+		} {
+			c := newCluster(t, 1)
+			c.refusal = kind
+			p := publisher(t, c.dial(t, Options{}), PublisherOptions{Producer: ProducerID{1}})
+			p.Publish(ctx, Message{Topic: "a"})
+			if first, second := p.Flush(ctx), p.Close(ctx); first != want || second != nil {
+				t.Errorf("%v: Flush: %v; Close: %v", kind, first, second)
+			}
+		}
+	})
+}
+
 // TestClientRefusal: a message that the client itself refuses ends the publisher only with StopOnInvalid or Producer.
 func TestClientRefusal(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		for _, test := range []struct {
 			options PublisherOptions
 			later   error
+			closed  error
 			stored  int
 		}{
-			{PublisherOptions{}, nil, 2}, {PublisherOptions{StopOnInvalid: true}, ErrClosed, 1},
-			{PublisherOptions{Producer: ProducerID{1}}, ErrClosed, 1},
+			{PublisherOptions{}, nil, nil, 2}, {PublisherOptions{StopOnInvalid: true}, ErrClosed, ErrInvalid, 1},
+			{PublisherOptions{Producer: ProducerID{1}}, ErrClosed, ErrInvalid, 1},
 		} {
 			c := newCluster(t, 1)
 			p := publisher(t, c.dial(t, Options{}), test.options)
@@ -264,7 +283,7 @@ func TestClientRefusal(t *testing.T) {
 					t.Errorf("%+v: message %d: %v, want %v", test.options, i, err, want)
 				}
 			}
-			if err := p.Close(ctx); err != nil || len(c.payloads()) != test.stored {
+			if err := p.Close(ctx); !errors.Is(err, test.closed) || len(c.payloads()) != test.stored {
 				t.Errorf("%+v: %d stored: %v", test.options, len(c.payloads()), err)
 			}
 		}

@@ -8,6 +8,7 @@ import (
 	"sync"
 	"time"
 
+	"chorale/api"
 	"chorale/internal/message"
 	"chorale/internal/wait"
 
@@ -97,7 +98,7 @@ type Publisher struct {
 	closed             bool
 	invalid            error // the error of the message without a number that stopped the publisher
 	failure            error // the error that ended the publisher
-	forgotten          error // set if an outcome was forgotten since the last Flush
+	unreported         error // for the next Flush: an outcome was forgotten, or a limit has refused a message
 
 	progress time.Time   // when a batch last got its outcome; with WaitForQuota, also the end of a pause
 	giveUp   *time.Timer // fires if the oldest atomic batch has waited too long
@@ -295,7 +296,8 @@ func (p *Publisher) Producer() ProducerID {
 
 // Flush waits until everything that was accepted before the call has an outcome, or ctx ends. It returns the
 // context's error, or the error that ended the publisher. It returns ErrForgotten once if the cluster had forgotten an
-// outcome. The outcome of each message is in its Result.
+// outcome. With a Producer, the same goes for ErrTooManyTopics and ErrStorageFull, so nil means that each message is
+// stored, unless its condition has failed. The outcome of each message is in its Result.
 func (p *Publisher) Flush(ctx context.Context) error {
 	if err := p.awaitOutcomes(ctx); err != nil {
 		return err
@@ -303,9 +305,31 @@ func (p *Publisher) Flush(ctx context.Context) error {
 
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	err := cmp.Or(p.failure, p.forgotten)
-	p.forgotten = nil
+	err := cmp.Or(p.failure, p.invalid, p.unreported)
+	p.unreported = nil
 	return err
+}
+
+// noteForFlush keeps the first outcome that Flush must report.
+func (p *Publisher) noteForFlush(outcomes []*api.Outcome) {
+	for _, o := range outcomes {
+		var err error
+		switch {
+		case o.Kind == api.Outcome_OUTCOME_FORGOTTEN:
+			err = ErrForgotten
+		case o.Kind == api.Outcome_TOO_MANY_TOPICS && p.given():
+			err = ErrTooManyTopics
+		case o.Kind == api.Outcome_STORAGE_FULL && p.given():
+			err = ErrStorageFull
+		default:
+			continue
+		}
+
+		p.mu.Lock()
+		p.unreported = cmp.Or(p.unreported, err)
+		p.mu.Unlock()
+		return
+	}
 }
 
 // awaitOutcomes waits like Flush, but returns only the context's error.

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"slices"
 	"time"
 
 	"chorale/api"
@@ -235,11 +234,7 @@ func (p *Publisher) receive(n *node, s publishStream) error {
 
 		p.waits.serve(n.address)
 		p.client.nodes.worked(n)
-		if slices.ContainsFunc(r.Outcomes, func(o *api.Outcome) bool { return o.Kind == api.Outcome_OUTCOME_FORGOTTEN }) {
-			p.mu.Lock()
-			p.forgotten = ErrForgotten
-			p.mu.Unlock()
-		}
+		p.noteForFlush(r.Outcomes)
 		p.client.counters.published.Add(b.acknowledged(r))
 		p.retire(b, func() { b.resolve(r) })
 	}

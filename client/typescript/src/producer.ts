@@ -62,6 +62,11 @@ export class Producer {
     return this.givenName !== undefined;
   }
 
+  /** The error that has ended the producer, if any. */
+  get failure(): Error | undefined {
+    return this.#failure;
+  }
+
   /** Ends a named producer, because a message that it was given has taken no number, or may have taken none. */
   endIfNamed(cause: unknown): void {
     if (this.isNamed) this.#failure ??= cause instanceof ProducerError ? cause : endedAt(cause);

@@ -71,6 +71,7 @@ export class Publisher {
   #lastTask: Promise<unknown> = Promise.resolve(); // never rejects
   #isClosed = false;
   #stopped?: ClosedError; // a named publisher has refused a message. It still sends those that it has accepted.
+  #refusal?: Error; // of a named publisher's message since the last flush, unless its own condition has failed
   readonly #ending = new AbortController(); // `close` no longer waits
 
   /** @internal */
@@ -126,9 +127,16 @@ export class Publisher {
     });
   }
 
-  /** Waits until all earlier calls have their outcomes. Only those calls report their errors. */
+  /**
+   * Waits until all earlier calls have their outcomes. With a producer name, it rejects if the publisher has ended, or
+   * if a message has failed since the last flush, unless for its condition. Otherwise only the calls report errors.
+   */
   async flush(options?: Abortable): Promise<void> {
     await withTimeout(this.#cluster, checkedCallOptions(options), (signal) => abortable(this.#lastTask, [signal]));
+
+    const error = this.#producer.failure ?? this.#stopped ?? this.#refusal;
+    this.#refusal = undefined;
+    if (error) throw error;
   }
 
   /**
@@ -138,10 +146,10 @@ export class Publisher {
   async close(): Promise<void> {
     const timeoutMs = this.#cluster.closeTimeoutMs;
     this.#isClosed = true;
-    await unlessStalled(this.flush(), timeoutMs).catch(() => {});
+    await unlessStalled(this.#lastTask, timeoutMs).catch(() => {});
 
     this.#ending.abort(new ClosedError(`the publisher was closed, and the publish didn't end within ${timeoutMs} ms`));
-    await this.flush();
+    await this.#lastTask;
   }
 
   /** Closes the publisher at the end of an `await using`. */
@@ -319,6 +327,8 @@ export class Publisher {
 
   #settle({bytes, call, index}: Entry, outcome: Outcome): void {
     this.#bufferedBytes -= bytes.length;
+    const isLost = outcome instanceof Error && !(outcome instanceof ConditionError);
+    if (isLost && this.#producer.isNamed) this.#refusal ??= outcome;
     report(call, index, outcome);
   }
 }

@@ -533,6 +533,8 @@ testBoth("a named publisher ends at each message that it doesn't accept, and sto
 
     await assert.rejects(publisher.publish({topic: "later"}), {name: "ClosedError", message: /its open\(\)/});
     await assert.rejects(publisher.open(), chorale.ClosedError);
+    await assert.rejects(publisher.flush(), chorale.ClosedError);
+    await publisher.close();
     assert.deepEqual(node.stored, ["first"]);
   }
 });
@@ -561,16 +563,22 @@ testBoth("a named publisher ends at each message that a node refuses, or that it
 
     const error = await publisher.publish({topic: "later"}).catch((error) => error);
     assert.deepEqual([error.name, error.cause?.name, node.stored], ["ClosedError", want, ["first"]]);
+    await assert.rejects(publisher.flush(), error);
   }
 });
 
 testBoth("a named publisher continues after a refusal that has taken a number", async (t, dial) => {
-  const outcomes = [{count: 1, code: "CONDITION_FAILED"}];
-  const refusal = (response) => response.setHeader("Chorale-Next-Number", "2").end(line({outcomes}));
-  const node = await startFeedNode(t, ([topic]) => topic === "bad" ? refusal : undefined);
-  const publisher = dial(node.address).publisher({producer: "p"});
-  await assert.rejects(publisher.publish({topic: "bad"}), chorale.ConditionError);
-  assert.equal((await publisher.publish({topic: "later"})).seq, 2n);
+  for (const code of ["CONDITION_FAILED", "STORAGE_FULL", "TOO_MANY_TOPICS", "OUTCOME_FORGOTTEN"]) {
+    const outcomes = [{count: 1, code}];
+    const refusal = (response) => response.setHeader("Chorale-Next-Number", "2").end(line({outcomes}));
+    const node = await startFeedNode(t, ([topic]) => topic === "bad" ? refusal : undefined);
+    const publisher = dial(node.address).publisher({producer: "p"});
+    await assert.rejects(publisher.publish({topic: "bad"}), {code});
+    assert.equal((await publisher.publish({topic: "later"})).seq, 2n);
+
+    if (code !== "CONDITION_FAILED") await assert.rejects(publisher.flush(), {code});
+    await publisher.flush();
+  }
 });
 
 testBoth("a publish that times out between refusals is dropped, and its error names the cause", async (t, dial) => {
@@ -694,10 +702,14 @@ test("a message becomes a dead letter by its mark, or by both attempts and time"
   advance(299_000);
   assert.equal(streak.givesUp(plain, 4), false);
   advance(2000);
-  assert.deepEqual([streak.givesUp(temporary, 5), streak.givesUp(plain, 6)], [false, true]);
+  assert.deepEqual([streak.givesUp(plain, 5), streak.givesUp(temporary, 6)], [true, false]);
+  advance(301_000);
+  assert.equal(streak.givesUp(plain, 7), false); // the time begins again after a temporary error
+  advance(301_000);
+  assert.equal(streak.givesUp(plain, 8), true);
   pause.begin();
   pause.end();
-  assert.equal(streak.givesUp(plain, 7), false);
+  assert.equal(streak.givesUp(plain, 9), false);
 
   const cycle = new Error();
   cycle.cause = cycle;
@@ -712,7 +724,8 @@ test("the client's own errors of an outage make no dead letter, unless the handl
     const errors = [cause, new Error("", {cause}), new chorale.PermanentError("", {cause})];
     assert.deepEqual(errors.map(givesUp), [false, false, true]);
   }
-  assert.ok(givesUp(new chorale.DeniedError()));
+  const forgotten = Object.assign(new chorale.UncertainError(), {code: "OUTCOME_FORGOTTEN"});
+  assert.deepEqual([new chorale.DeniedError(), forgotten].map(givesUp), [true, true]);
 });
 
 testBoth("a refusal after a lost answer is certain only if the number is unused", async (t, dial) => {

@@ -76,12 +76,14 @@ final class BatchingPublisher implements Publisher {
     /** Completes the futures, and so runs the program's callbacks. */
     private final ExecutorService callbacks = singleThread(this::newCallbackThread);
     private volatile Thread callbackThread;
+    private volatile boolean hasFutures; // the program may never look at their errors
 
     // Guarded by queue. If the queue has entries, sending is true.
     private final Deque<Entry> queue = new ArrayDeque<>();
     private boolean sending;
     private boolean closed;
     private Throwable stoppedAt; // why a named publisher has refused a message. It still sends the accepted ones.
+    private RuntimeException refusal; // of a named publisher's message since the last flush, except for a condition
     private CountDownLatch lastDone = new CountDownLatch(0); // of the newest entry
 
     BatchingPublisher(Producer producer, Duration timeout) {
@@ -147,11 +149,33 @@ final class BatchingPublisher implements Publisher {
         if (!awaitOutcomes(limit)) {
             throw uncertain(limit);
         }
+        if (takeLoss() instanceof RuntimeException loss) {
+            throw loss;
+        }
     }
 
     @Override
     public void close() {
         closeAll(List.of(this), cluster.options.closeTimeout);
+
+        // The exception must be new, because try-with-resources can't add one to itself as suppressed.
+        if (hasFutures && takeLoss() instanceof RuntimeException loss) {
+            hasFutures = false;
+            throw new ClosedException("the publisher is closed, and a message has failed: " + loss.getMessage())
+                    .causedBy(loss);
+        }
+    }
+
+    /** Returns why a named publisher has ended, or else its first refusal since the last call, or null. */
+    private RuntimeException takeLoss() {
+        synchronized (queue) {
+            RuntimeException refused = refusal;
+            refusal = null;
+            if (producer.failure() != null) {
+                return producer.failure();
+            }
+            return stoppedAt == null ? refused : Producer.endedAt(stoppedAt);
+        }
     }
 
     /** Closes several publishers within the time for one. */
@@ -222,6 +246,7 @@ final class BatchingPublisher implements Publisher {
     CompletableFuture<Ack> start(List<Message> batch, Duration within) {
         Limit limit = Limit.of(within);
         var future = new CompletableFuture<Ack>();
+        hasFutures = true;
         try {
             Entry entry = newEntry(batch, future);
             enqueue(entry, limit);
@@ -494,6 +519,12 @@ final class BatchingPublisher implements Publisher {
     private void settle(List<Entry> entries, Json outcome) {
         if (outcome.has("code")) {
             entries.forEach(entry -> entry.failure = ChoraleException.from(207, outcome));
+            synchronized (queue) {
+                RuntimeException error = entries.getFirst().failure;
+                if (producer.named && refusal == null && !(error instanceof ConditionException)) {
+                    refusal = error;
+                }
+            }
             return;
         }
 

@@ -21,7 +21,7 @@ final class Producer {
     private long number; // of the next message
     private long inherited = -1; // the last number of the earlier publishers, once it is known
     private boolean interrupted; // an interrupt has left the last request unanswered, so the next one repeats it
-    private ChoraleException failure; // that has ended the producer
+    private volatile ChoraleException failure; // that has ended the producer
 
     /** Without a name, the producer gets a random one. */
     Producer(Cluster cluster, String name, long firstNumber) {
@@ -88,6 +88,11 @@ final class Producer {
      */
     synchronized boolean needsRepeat() {
         return interrupted || named;
+    }
+
+    /** Returns the error that has ended the producer, or null. It doesn't wait for a request. */
+    ChoraleException failure() {
+        return failure;
     }
 
     /** Ends a named producer, because a message that it was given has taken no number, or may have taken none. */

@@ -18,7 +18,8 @@ import java.util.concurrent.CompletableFuture;
 public interface Publisher extends AutoCloseable {
     /**
      * Takes over the producer now, instead of at the first publish. Returns the last number that earlier publishers
-     * have used, or 0. Each message or atomic batch that is stored uses one number. So does a failed condition.
+     * have used, or 0. Each message or atomic batch that is stored uses one number. So does one that fails for its
+     * condition, or for a limit on topics or stored bytes.
      */
     long open();
 
@@ -43,7 +44,7 @@ public interface Publisher extends AutoCloseable {
 
     /**
      * Publishes the messages in order and in few requests, waits for all of them, and returns their acks. It isn't
-     * atomic: if the cluster refuses one, it still stores the others.
+     * atomic: if the cluster refuses one, it can still store the others.
      *
      * @throws BatchException if any message fails. It has the outcome of each.
      * @throws UncertainException if the call times out, and some of the messages may be stored
@@ -58,13 +59,16 @@ public interface Publisher extends AutoCloseable {
 
     /**
      * Waits until all earlier messages have an outcome. Unless a callback calls it, it also waits for their futures and
-     * callbacks. It doesn't throw their errors.
+     * callbacks. With a producer name, it throws if the publisher has ended, or if a message has failed since the last
+     * flush, unless for its condition. Without a name, it doesn't throw the errors of messages.
      */
     void flush();
 
     /**
      * Refuses further messages, and waits up to {@link DialOptions#closeTimeout} for the earlier ones. The rest fail
      * with {@link ClosedException}, or with {@link UncertainException} if they may be stored.
+     *
+     * @throws ClosedException if {@link #flush} would throw a message's error, and the publisher has returned futures
      */
     @Override
     void close();

@@ -244,6 +244,8 @@ class PublisherTest {
             node.take().store();
             assertEquals(1, earlier.get().seq());
             assertEnded(named, (error instanceof CompletionException ? error.getCause() : error).getClass());
+            assertThrows(ClosedException.class, named::flush);
+            assertThrows(ClosedException.class, named::close);
         }
     }
 
@@ -275,6 +277,31 @@ class PublisherTest {
         Background.assertFails(ClosedException.class, calls.get(2));
         Background.assertFails(ClosedException.class, calls.get(3));
         assertEnded(named, InvalidException.class);
+        assertThrows(ClosedException.class, named::flush);
+        assertThrows(ClosedException.class, named::close);
+    }
+
+    @Test
+    void flushAndCloseReportARefusalThatHasTakenANumber() throws Exception {
+        for (String code : List.of("CONDITION_FAILED", "STORAGE_FULL", "TOO_MANY_TOPICS", "OUTCOME_FORGOTTEN")) {
+            Publisher named = openNamed(client);
+            for (Runnable finish : List.<Runnable>of(named::flush, named::close)) {
+                named.publishAsync(MESSAGE);
+                node.take().refuseWithNumber(code);
+                if (!code.equals("CONDITION_FAILED")) {
+                    assertThrows(ChoraleException.class, finish::run);
+                }
+                finish.run();
+            }
+        }
+    }
+
+    @Test
+    void closeDoesNotRepeatTheErrorOfABlockingCall() {
+        Publisher named = client.publisher("p");
+        assertThrows(InvalidException.class, () -> named.publishAtomic(List.of()));
+        assertThrows(ClosedException.class, named::flush);
+        named.close();
     }
 
     @Test

@@ -65,6 +65,13 @@ final class ScriptedNode implements AutoCloseable {
             http.getResponseHeaders().set("Chorale-Next-Number", Long.toString(first + batches().size()));
             reply(201, "{'outcomes':[{'count':" + batches().size() + ",'seq':" + first + "}]}");
         }
+
+        /** Refuses a single message, which takes its number. */
+        void refuseWithNumber(String code) throws IOException {
+            long next = Long.parseLong(header("Chorale-Number")) + 1;
+            http.getResponseHeaders().set("Chorale-Next-Number", Long.toString(next));
+            reply(207, "{'outcomes':[{'count':1,'code':'" + code + "'}]}");
+        }
     }
 
     private final BlockingQueue<Exchange> requests = new LinkedBlockingQueue<>();
