@@ -10,9 +10,13 @@ package checkpoint
 import (
 	"context"
 	"errors"
+	"fmt"
 
 	"chorale/api"
 	"chorale/client"
+
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
 )
 
 // Last is the end of a topic with checkpoints.
@@ -43,6 +47,10 @@ func Read(ctx context.Context, c *client.Client, name string, onWait func(client
 
 		// Unlike the subscription, this call gives up after a while.
 		last.Kept, err = api.NewStreamClient(c.Conn()).GetCheckpoint(ctx, &api.GetCheckpointRequest{Topic: name})
+		if status.Code(err) == codes.Unimplemented { // it is an ErrUnavailable, but waiting wouldn't help
+			return last, fmt.Errorf("%w: the checkpoint of a mirror or an import needs feature level 2: "+
+				"upgrade all nodes first", client.ErrRefused)
+		}
 		if !errors.Is(err, client.ErrUnavailable) {
 			return last, err
 		}
