@@ -260,7 +260,9 @@ func (b *Budget) fits(t *Turn) bool {
 
 	// What has arrived of a request is both charged and reserved, so this errs on the safe side.
 	nodeHasRoom := b.charged.Load()+b.intake.reserved+t.bytes <= b.limits.Bytes
-	return t.lane.reserved == 0 || (nodeHasRoom && t.lane.occupied+t.bytes <= room)
+	// A request can exceed the whole room. It then waits for the others, but not for slow senders.
+	laneHasRoom := t.lane.occupied == 0 || t.lane.occupied+t.bytes <= room
+	return t.lane.reserved == 0 || (nodeHasRoom && laneHasRoom)
 }
 
 // reserve adds to the counts of a turn's tenant and lane.

@@ -7,6 +7,8 @@ import (
 	"testing/synctest"
 	"time"
 
+	"chorale/api"
+
 	"pgregory.net/rapid"
 )
 
@@ -171,6 +173,26 @@ func TestSlowSendersHoldUpNobody(t *testing.T) {
 			})
 		})
 	}
+}
+
+// A chunked body counts as the longest request, which exceeds the room of a small node's lane.
+func TestLongestRequestPassesSlowSender(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		b := newBudget(nodeBytes, 100)
+		slow := ask(b, owner(1, 1), largeBytes)
+		longest := ask(b, owner(2, 2), api.MaxMessageBytes)
+		t.Cleanup(longest.cancel)
+		uploads := append([]*upload{slow, longest}, askMany(t, b, owner(3, 3), 1)...)
+		wantBegun(t, uploads, 0)
+
+		slow.received += minSweepBytes
+		time.Sleep(sweepEvery)
+		b.Sweep()
+		wantBegun(t, uploads, 0, 1)
+
+		longest.Turn().End()
+		wantBegun(t, uploads, 0, 1, 2)
+	})
 }
 
 func TestUploadsYieldToOpenConnections(t *testing.T) {
