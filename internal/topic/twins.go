@@ -96,9 +96,10 @@ func (v *View) Twins(name string) (twins []string) {
 	return twins
 }
 
-// MayMiss is a quick test of whether Missed can yield anything because of a filter.
+// MayMiss is a quick test of whether Missed can yield anything because of a filter. That may be invalid: megabytes of
+// combining marks would take seconds to compose.
 func (v *View) MayMiss(filter string) bool {
-	return v.uncomposed.mayMatch(filter) || !ComposedString(filter)
+	return len(filter) <= MaxBytes && (v.uncomposed.mayMatch(filter) || !ComposedString(filter))
 }
 
 // Missed yields the topics that one of some valid filters would match in another spelling. It leaves out those that

@@ -125,6 +125,18 @@ func TestSubtreesInTwoSpellings(t *testing.T) {
 	must.Get(r.drain(&api.SubscribeRequest{Filters: []string{normalized}, UntilTip: true}))
 }
 
+// Composing a long run of marks takes allocations for each of them.
+func TestOverlongFilterIsNotComposed(t *testing.T) {
+	const marks = 100_000
+	r := newRig(t, true)
+	q := &api.SubscribeRequest{Filters: []string{"a" + strings.Repeat("\u0301\u0323", marks/2)}, UntilTip: true}
+
+	read := func() { must.Equal(t, kindOf(errorOf(r.drain(q))), Invalid) }
+	if allocations := testing.AllocsPerRun(1, read); allocations > marks/2 {
+		t.Errorf("the refusal has taken %.0f allocations", allocations)
+	}
+}
+
 func TestErasureNamesEncodedSpelling(t *testing.T) {
 	r := newRig(t, true)
 	r.storeUnchecked("a/Zo\u00eb/x", "a/Zoe%CC%88/x", "a/Zoe%CC/x")
