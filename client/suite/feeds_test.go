@@ -74,7 +74,8 @@ func endings(s *scene) {
 		for _, method := range []string{"", "many", "atomic"} {
 			s.t.Logf("topic %q, method %q", refused.topic, method)
 			p, c := d.feed(publishing{Producer: "p"}), single(message{Topic: refused.topic})
-			if c.Method = method; method != "" {
+			c.Method = method
+			if method != "" {
 				c.Messages = append(c.Messages, feedMessage(s.message("t", "follows")))
 			}
 

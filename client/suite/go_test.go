@@ -87,7 +87,8 @@ func (s *settings) onWait(w client.Wait) {
 func (d goDriver) newPublisher(o publishing) (_ *client.Publisher, err error) {
 	options := client.PublisherOptions{FirstNumber: o.FirstNumber, GiveUpAfter: cmp.Or(o.GiveUpAfter, d.Deadline)}
 	if o.Producer != "" {
-		if options.Producer, err = client.NamedProducer(o.Producer); err != nil {
+		options.Producer, err = client.NamedProducer(o.Producer)
+		if err != nil {
 			return nil, err
 		}
 	}

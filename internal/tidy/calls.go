@@ -49,8 +49,8 @@ func (t *tree) checkCalls(f file) {
 		}
 	}
 
-	// With testing/synctest time is virtual, so Sleep costs nothing.
-	maySleep := !f.test || within(f.pkg, "jepsen") || f.imports("testing/synctest")
+	// With testing/synctest time is virtual, so Sleep costs nothing. Tests that inject faults let them last for a while.
+	maySleep := !f.test || within(f.pkg, "jepsen", "client/suite") || f.imports("testing/synctest")
 	ast.Inspect(f.ast, func(n ast.Node) bool {
 		switch n := n.(type) {
 		case *ast.GoStmt:
