@@ -28,6 +28,7 @@ var scenarios = []struct {
 	{name: "outage", run: outage, libraries: true, calm: true, slow: true},
 	{name: "gaps", run: gaps, slow: true},
 	{name: "replacements", run: replacements, slow: true},
+	{name: "policies", run: manyPolicies, libraries: true, calm: true, slow: true},
 	{name: "frames", run: frames, libraries: true, calm: true, slow: true},
 	{name: "stalls", run: stalls, libraries: true, slow: true},
 	{name: "proxies", run: proxies, libraries: true, slow: true},
