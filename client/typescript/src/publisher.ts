@@ -114,7 +114,8 @@ export class Publisher {
     if (!cause) return outcomes as Ack[];
 
     outcomes.forEach((error, i) => { // to the node, each message is the first of an atomic batch
-      if (error instanceof ConditionError) error.message = error.message.replace("of message 0 ", `of message ${i} `);
+      const isOwn = error instanceof Error && !(error instanceof ClosedError);
+      if (isOwn) error.message = error.message.replace(/\bmessage 0\b/, `message ${i}`);
     });
     throw Object.assign(new BatchError(`not all messages were acknowledged: ${cause.message}`, {cause}), {outcomes});
   }

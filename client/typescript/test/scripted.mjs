@@ -567,6 +567,14 @@ testBoth("a named publisher ends at each message that a node refuses, or that it
   }
 });
 
+testBoth("the error of publishMany names the message that a node has refused", async (t, dial) => {
+  const invalid = refuse(400, "INVALID", {message: "message 0: invalid topic"});
+  const node = await startFeedNode(t, (topics) => topics.includes("bad") ? invalid : undefined);
+  const publisher = dial(node.address).publisher({producer: "p"});
+  const messages = [{topic: "first"}, {topic: "bad"}, {topic: "later"}];
+  await assert.rejects(publisher.publishMany(messages), /BatchError.* message 1: invalid topic/);
+});
+
 testBoth("a named publisher continues after a refusal that has taken a number", async (t, dial) => {
   for (const code of ["CONDITION_FAILED", "STORAGE_FULL", "TOO_MANY_TOPICS", "OUTCOME_FORGOTTEN"]) {
     const outcomes = [{count: 1, code}];
