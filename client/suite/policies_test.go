@@ -9,7 +9,7 @@ import (
 	"chorale/client/admin"
 )
 
-// manyPolicies resumes before the oldest messages of many subtrees, which only a position with packed subtrees can name.
+// manyPolicies resumes before the oldest messages of many subtrees, which only a packed position can name.
 // What had expired there before the subscription began is no gap.
 func manyPolicies(s *scene) {
 	all := []event{s.put(s.message("early", "a")), s.put(s.message("early", "b"))}
