@@ -253,13 +253,19 @@ func (b *Budget) shrink(t *Turn, bytes, occupied int64) {
 // fits reports whether a turn may begin. An empty lane takes any request, so each waiting one has a turn ahead of it
 // whose end wakes it.
 func (b *Budget) fits(t *Turn) bool {
-	room := b.limits.turnBytes(t.length)
-	if t.tenant.reserved == 0 { // it needn't wait until another tenant's requests have passed that tenant's quotas
+	// A tenant's first turn needn't wait until other tenants' requests have passed their quotas, or until their slow
+	// senders have finished. If all that arrives at once, the tenant that holds most loses connections.
+	room, reserved := b.limits.turnBytes(t.length), b.intake.reserved
+	if t.tenant.reserved == 0 {
 		room += room / 2
+		reserved = 0
+		for i := range b.intake.lanes {
+			reserved += b.intake.lanes[i].occupied
+		}
 	}
 
 	// What has arrived of a request is both charged and reserved, so this errs on the safe side.
-	nodeHasRoom := b.charged.Load()+b.intake.reserved+t.bytes <= b.limits.Bytes
+	nodeHasRoom := b.charged.Load()+reserved+t.bytes <= b.limits.Bytes
 	// A request can exceed the whole room. It then waits for the others, but not for slow senders.
 	laneHasRoom := t.lane.occupied == 0 || t.lane.occupied+t.bytes <= room
 	return t.lane.reserved == 0 || (nodeHasRoom && laneHasRoom)

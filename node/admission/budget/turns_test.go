@@ -175,6 +175,25 @@ func TestSlowSendersHoldUpNobody(t *testing.T) {
 	}
 }
 
+// TestSlowTenantHoldsUpNoOther lets slow senders reserve all memory. Only their own tenant may wait for them.
+func TestSlowTenantHoldsUpNoOther(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		b := newBudget(nodeBytes, 100)
+		slow := askMany(t, b, owner(1, 1), 12)
+		for range 5 {
+			for _, u := range slow {
+				u.received += minSweepBytes
+			}
+			time.Sleep(sweepEvery)
+			b.Sweep()
+			synctest.Wait()
+		}
+
+		wantBegun(t, askMany(t, b, owner(2, 2), 2), 0)
+		wantBegun(t, slow, 0, 1, 2, 3, 4, 5, 6, 7, 8)
+	})
+}
+
 // A chunked body counts as the longest request, which exceeds the room of a small node's lane.
 func TestLongestRequestPassesSlowSender(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
