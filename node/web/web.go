@@ -28,7 +28,7 @@ import (
 )
 
 const (
-	readLimit  = time.Minute      // for the body of a request
+	readLimit  = time.Minute      // for the body of a request, or for each part of one that has its turn
 	writeLimit = time.Minute      // for a response, or one batch of a subscription
 	callLimit  = 30 * time.Second // for a unary call
 	// turnLimit is for the wait of a body that hasn't been sent; see awaitTurn. The client libraries wait for 36 s.
@@ -72,8 +72,9 @@ type exchange struct {
 	query     url.Values
 	agesFrom  time.Time // see parseTime
 
-	caller *service.Caller // nil for a public route
-	full   error           // set once the request has exceeded the memory budget; see kept
+	caller  *service.Caller // nil for a public route
+	full    error           // set once the request has exceeded the memory budget; see kept
+	hasTurn bool            // see awaitTurn
 }
 
 // ServeHTTP implements http.Handler. It doesn't use http.ServeMux, which would redirect the topic
@@ -81,7 +82,7 @@ type exchange struct {
 func (h *Handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	x := &exchange{Handler: h, w: w, r: r, connected: r.Context()}
 	if r.ContentLength != 0 { // on a request without a body, a read deadline would cancel the context
-		http.NewResponseController(w).SetReadDeadline(time.Now().Add(readLimit))
+		x.limitRead()
 	}
 	defer x.limitWrite() // the server writes the end of the response after ServeHTTP returns
 
@@ -212,9 +213,9 @@ func (x *exchange) context() context.Context {
 // A client would take a very long wait for an outage. So it is told to ask again, if it is prepared for that, and if
 // it holds back its body, so that nothing is sent twice.
 func (x *exchange) awaitTurn(turn func(context.Context) error) error {
-	control := http.NewResponseController(x.w)
-	control.SetReadDeadline(time.Time{})
-	defer func() { control.SetReadDeadline(time.Now().Add(readLimit)) }()
+	http.NewResponseController(x.w).SetReadDeadline(time.Time{})
+	defer x.limitRead()
+	x.hasTurn = true
 
 	if x.r.Header.Get("Expect") == "" || !x.waitsItself() {
 		return turn(x.r.Context())
@@ -226,6 +227,24 @@ func (x *exchange) awaitTurn(turn func(context.Context) error) error {
 		return err
 	}
 	return errNoTurn
+}
+
+func (x *exchange) limitRead() {
+	http.NewResponseController(x.w).SetReadDeadline(time.Now().Add(readLimit))
+}
+
+// patientBody lets a body that has its turn take any time, as long as it keeps arriving. Otherwise a client with a slow
+// link could never send a large batch.
+type patientBody struct {
+	io.Reader
+	x *exchange
+}
+
+func (b patientBody) Read(p []byte) (int, error) {
+	if b.x.hasTurn {
+		b.x.limitRead()
+	}
+	return b.Reader.Read(p)
 }
 
 var errNoTurn = &problem{

@@ -13,6 +13,7 @@ import (
 	"strings"
 	"testing"
 	"testing/iotest"
+	"testing/synctest"
 	"time"
 
 	"chorale/api"
@@ -379,6 +380,26 @@ func TestAllPathsHaveDeadlines(t *testing.T) {
 			t.Errorf("%s: read until %v, write until %v", path, w.read, w.write)
 		}
 	}
+}
+
+// TestSlowBodyCanFinish reads a byte per minute. Only a body that has its turn gets more time for that.
+func TestSlowBodyCanFinish(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		w := &deadlines{ResponseWriter: httptest.NewRecorder()}
+		x := &exchange{w: w, r: httptest.NewRequest("POST", "/v1/messages", nil)}
+		body := patientBody{strings.NewReader("abc"), x}
+		timeLeft := func() time.Duration {
+			time.Sleep(time.Minute)
+			must.Get(body.Read(make([]byte, 1)))
+			return time.Until(w.read)
+		}
+
+		x.limitRead()
+		must.Equal(t, timeLeft(), 0)
+		must.OK(t, x.awaitTurn(func(context.Context) error { return nil }))
+		must.Equal(t, timeLeft(), readLimit)
+		must.Equal(t, timeLeft(), readLimit)
+	})
 }
 
 func TestOtherSites(t *testing.T) {
