@@ -392,7 +392,7 @@ func TestWrongProjection(t *testing.T) {
 func TestTopicsAreSortedInTreeOrder(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		names := rapid.SliceOf(rapid.StringMatching(`(a/b)?[-/aé]{1,10}`)).Draw(t, "names")
-		table := topicTable{numbers: make(map[uint32]int32)}
+		var table topicTable
 		numbers := make([]int32, len(names))
 		for i, name := range names {
 			numbers[i] = table.number(uint32(i))
