@@ -1,4 +1,4 @@
-package checkpoint
+package integration
 
 import (
 	"context"
@@ -10,6 +10,7 @@ import (
 
 	"chorale/api"
 	"chorale/client"
+	"chorale/client/checkpoint"
 	"chorale/internal/must"
 	"chorale/node/choraletest"
 
@@ -48,7 +49,7 @@ func TestAnOldClusterIsNoOutage(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
 
-	if _, err := Read(ctx, c, "mirrors/shop", nil); !errors.Is(err, client.ErrRefused) {
+	if _, err := checkpoint.Read(ctx, c, "mirrors/shop", nil); !errors.Is(err, client.ErrRefused) {
 		t.Errorf("got %v after %d retries", err, c.Stats().Retries)
 	}
 }
