@@ -43,7 +43,9 @@ var cliErrors = []struct {
 }
 
 var (
-	cliGap     = regexp.MustCompile(`^chorale: messages of (.*) after seq (\d+) up to (\d+) (have expired|were replaced)`)
+	// After a minute, the cluster forgets a topic without messages, and says that they "may" have expired.
+	cliGap = regexp.MustCompile(
+		`^chorale: messages of (.*) after seq (\d+) up to (\d+) (?:may )?(have expired|were replaced)`)
 	cliDeleted = regexp.MustCompile(`^chorale: (.*) was deleted at seq (\d+)$`)
 	cliWait    = regexp.MustCompile(`^chorale: (waiting|continuing)`)
 )

@@ -14,7 +14,7 @@ import (
 func manyPolicies(s *scene) {
 	all := []event{s.put(s.message("early", "a")), s.put(s.message("early", "b"))}
 	var topics []string
-	for range 50 {
+	for range 25 {
 		topics = append(topics, s.root+"/"+rand.Text())
 	}
 

@@ -175,6 +175,7 @@ func TestClients(t *testing.T) {
 	// The scenarios mostly wait, so they don't use t.Parallel, which allows only one per core.
 	var all sync.WaitGroup
 	defer all.Wait()
+	turns := make(chan struct{}, slowAtOnce)
 	all.Go(func() { t.Run("operation", func(t *testing.T) { operation(t, binary) }) })
 	for _, s := range scenarios {
 		run := func() {
@@ -202,7 +203,11 @@ func TestClients(t *testing.T) {
 			})
 		}
 		if s.slow {
-			all.Go(run)
+			all.Go(func() {
+				turns <- struct{}{}
+				defer func() { <-turns }()
+				run()
+			})
 		} else {
 			run()
 		}
@@ -211,6 +216,7 @@ func TestClients(t *testing.T) {
 
 const (
 	patience   = 3 * time.Minute // for one scenario
+	slowAtOnce = 5               // with more, a scenario can use up its patience on two busy cores
 	pollEvery  = 50 * time.Millisecond
 	httpPrefix = "/chorale" // the shipped proxies use it; a node also answers without it
 )
