@@ -29,19 +29,17 @@ type parquetFile struct {
 }
 
 func openParquet(r *io.SectionReader, o Options) (File, error) {
-	p := parquetFile{Options: o}
-	err := guarded(func() (err error) {
-		p.file, err = parquet.OpenFile(r, r.Size(), parquet.SkipPageIndex(true), parquet.SkipBloomFilters(true))
-		if err == nil {
-			p.root, _ = newColumn(p.file.Root(), p.file.Metadata().Schema)
-			err = cmp.Or(checkSingleFile(r, p.file.Metadata()), checkDeltas(p.file.Metadata()), checkDictionaries(p.file))
-		}
-		return err
-	})
+	file, root, err := readFooter(r)
+	if err == nil {
+		err = guarded(func() error {
+			return cmp.Or(checkSingleFile(r, file.Metadata()), checkDeltas(file.Metadata()), checkDictionaries(file))
+		})
+	}
 	if err != nil {
 		return File{}, fmt.Errorf("can't read the Parquet file: %w", err)
 	}
 
+	p := parquetFile{o, file, root}
 	f := File{Entries: p.entries, Unit: "row"}
 	if o.Topic != nil {
 		f.Note, err = noteDataFrame(p.file)
@@ -50,6 +48,17 @@ func openParquet(r *io.SectionReader, o Options) (File, error) {
 
 	f.Note = noteUnusedColumns(p.root.names, "payload_binary")
 	return f, checkMessageColumns(p.root.names, "payload_binary")
+}
+
+func readFooter(r *io.SectionReader) (file *parquet.File, root *column, err error) {
+	err = guarded(func() (err error) {
+		file, err = parquet.OpenFile(r, r.Size(), parquet.SkipPageIndex(true), parquet.SkipBloomFilters(true))
+		if err == nil {
+			root, _ = newColumn(file.Root(), file.Metadata().Schema)
+		}
+		return err
+	})
+	return file, root, err
 }
 
 // guarded turns a panic into an error. The Parquet library panics if a file's columns have unexpected types.
