@@ -78,7 +78,7 @@ func (n *Node) getAt(ctx context.Context, c Client, q *api.GetRequest) (*api.Del
 		return value, nil
 	}
 
-	if err := n.checkTwins(q.Topic); err != nil {
+	if err := n.checkTwins(c, q.Topic); err != nil {
 		return nil, err
 	}
 

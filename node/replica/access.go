@@ -36,6 +36,18 @@ func (r *Replica) checkPublisher(by Publisher) error {
 	return nil
 }
 
+// mayKnow reports whether a publisher may learn that a topic exists. One that may publish to it can learn that from a
+// condition.
+func (r *Replica) mayKnow(by Publisher, name string) bool {
+	if by == nil {
+		return false
+	}
+
+	p, _ := r.fsm.Access()
+	t := p.ByCredential(*by)
+	return t != nil && (t.CheckPublish(name) == nil || t.CheckSubscribe(name) == nil)
+}
+
 // withPublisher returns the batch as the cluster stores it. If the cluster records publishers, each message gets the
 // name of its publisher in message.PublisherHeader. The batch of every client passes through here, so no client can
 // forge that header. If a client has set it (claimsPublisher), it becomes a message.ClaimedPublisherHeader, even if the

@@ -201,7 +201,7 @@ func check(batch []byte) (found findings, err error) {
 func isDerived(name []byte) bool { return message.IsRegister(name) || message.HasLetters(string(name)) }
 
 // checkSpelling refuses a new topic whose name isn't composed, or exists in another spelling.
-func (r *Replica) checkSpelling(found findings) error {
+func (r *Replica) checkSpelling(by Publisher, found findings) error {
 	for _, name := range found.uncomposed {
 		if r.fsm.LastSeqOf(name) == 0 {
 			return topic.NotComposed(name)
@@ -209,11 +209,12 @@ func (r *Replica) checkSpelling(found findings) error {
 	}
 
 	if r.fsm.Topics().MayHaveUncomposed() {
+		mayKnow := func(twin string) bool { return r.mayKnow(by, twin) }
 		for _, name := range found.topics {
 			if !r.fsm.Topics().MayMiss(string(name)) || isDerived(name) {
 				continue
 			}
-			if err := r.CheckTwins(string(name)); err != nil {
+			if err := r.CheckTwins(string(name), mayKnow); err != nil {
 				return err
 			}
 		}
@@ -222,10 +223,11 @@ func (r *Replica) checkSpelling(found findings) error {
 }
 
 // CheckTwins returns an error if a topic has no messages on this node, but another spelling of its name has some. It
-// wraps topic.ErrTopic.
-func (r *Replica) CheckTwins(name string) error {
+// wraps topic.ErrTopic. The error reveals that topic, so only those count that the caller may know. Rights are
+// compared byte by byte, so the others can belong to another tenant.
+func (r *Replica) CheckTwins(name string, mayKnow func(twin string) bool) error {
 	for _, twin := range r.fsm.Topics().Twins(name) {
-		if r.fsm.LastSeqOf(twin) != 0 && r.fsm.LastSeqOf(name) == 0 {
+		if r.fsm.LastSeqOf(twin) != 0 && r.fsm.LastSeqOf(name) == 0 && mayKnow(twin) {
 			return topic.HasTwin(name, twin)
 		}
 	}
@@ -240,7 +242,7 @@ func (r *Replica) propose(
 		done(nil, fmt.Errorf("%w: %w", ErrInvalid, newPayloadError(found.largest, limit)))
 		return
 	}
-	if err := r.checkSpelling(found); err != nil {
+	if err := r.checkSpelling(by, found); err != nil {
 		done(nil, fmt.Errorf("%w: %w", ErrInvalid, err))
 		return
 	}

@@ -45,8 +45,8 @@ func (s *Caller) mayMiss(filters []string) bool {
 }
 
 // checkMissed refuses filters that miss topics in another spelling. The name of a topic that has messages is always
-// accepted, so that each of two stored twins can be read. As for a deletion, the caller needs no right to the other
-// spelling: an empty answer would be wrong all the same.
+// accepted, so that each of two stored twins can be read. Topics that the caller may not read don't count, because the
+// refusal would reveal them.
 func (s *Caller) checkMissed(filters []string) error {
 	denied := func(f string) bool { return s.token.CheckSubscribe(f) != nil }
 	if topic.CheckFilters(filters...) != nil || slices.ContainsFunc(filters, denied) { // the call fails later
@@ -62,7 +62,7 @@ func (s *Caller) checkMissed(filters []string) error {
 	}
 
 	for name := range state.Topics().Missed(filters...) {
-		if !named[topic.Compose(name)] && state.LastSeqOf(name) != 0 {
+		if !named[topic.Compose(name)] && !denied(name) && state.LastSeqOf(name) != 0 {
 			return fmt.Errorf("%w: %w", replica.ErrInvalid, topic.FilterMisses(filters, name))
 		}
 	}

@@ -93,6 +93,28 @@ func TestNoTwinIsOverlooked(t *testing.T) {
 	must.OK(t, r.sendTo("a/"+composed))
 }
 
+// TestTwinsStaySecret compares what a tenant learns of two names. Another tenant has a twin of one of them.
+func TestTwinsStaySecret(t *testing.T) {
+	r := newRig(t, true)
+	own, foreign := "a/"+composed, "a/"+decomposed
+	tenant := r.token(r.root, "tenant", adminOf(own+"/**"))
+	r.storeUnchecked("other", foreign+"/y")
+
+	alone := r.usesOfName(tenant, own+"/x")
+	for use, err := range r.usesOfName(tenant, own+"/y") {
+		if (err == nil) != (alone[use] == nil) || kindOf(err) != kindOf(alone[use]) {
+			t.Errorf("%s: got %v, but %v without a twin", use, err, alone[use])
+		}
+	}
+	group := &api.GroupConfig{Name: own + "/g", Filters: []string{own + "/**"}}
+	must.OK(t, errorOf(CreateGroup.Do(t.Context(), tenant, group)))
+
+	// The right to publish to both spellings is enough to be kept from a second history.
+	r.storeUnchecked(foreign + "/z")
+	feed := r.token(r.root, "feed", &api.Rights{Publish: []string{"a/**"}})
+	must.Equal(t, kindOf(r.usesOfName(feed, own+"/z")["send"]), Invalid)
+}
+
 func TestSubtreesInTwoSpellings(t *testing.T) {
 	r := newRig(t, true)
 	reader := r.token(r.root, "reader", &api.Rights{Subscribe: []string{"a/" + composed + "/**"}})
