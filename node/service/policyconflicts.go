@@ -84,7 +84,8 @@ func (s *Caller) checkConflicts(rule retention.Rule) (warning *string, err error
 //
 // Two kinds of conflicts get only a warning. Earlier versions accepted more, so a conflict can exist already, and
 // nobody could otherwise resolve it in steps, or lower a limit to free a full disk. And two policies with the same size
-// limit can only be changed one after the other, so in between, the narrower one's is lower.
+// limit can only be changed one after the other, so in between, the narrower one's is lower. That deletes nothing but
+// what the old limit or the one just given allows.
 func judgeConflicts(rule retention.Rule, all []retention.Rule) (warning *string, err error) {
 	before := map[string]retention.Rule{}
 	after := []retention.Rule{rule}
@@ -102,7 +103,9 @@ func judgeConflicts(rule retention.Rule, all []retention.Rule) (warning *string,
 		stored[c] = true
 	}
 
-	oldSize := before[rule.Filter].Bytes
+	// A narrower policy has accepted the shared size only for what it said to keep at that time.
+	old := before[rule.Filter]
+	keepsTheSame := rule.Age == old.Age && rule.KeepLast == old.KeepLast
 	for _, c := range conflicts(after) {
 		involved := c.wide == rule.Filter || c.narrow == rule.Filter
 		isVain := c.narrow == rule.Filter && c.own == ownHigher
@@ -110,7 +113,8 @@ func judgeConflicts(rule retention.Rule, all []retention.Rule) (warning *string,
 		if c.narrow == rule.Filter {
 			partner = c.wide
 		}
-		inBetween := c.own == ownLower && rule.Bytes != oldSize && before[partner].Bytes == oldSize
+		leavesSharedSize := c.own == ownLower && rule.Bytes != old.Bytes && before[partner].Bytes == old.Bytes
+		inBetween := leavesSharedSize && (c.narrow != rule.Filter || keepsTheSame)
 
 		switch {
 		case stored[c] && !involved:

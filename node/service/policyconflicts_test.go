@@ -155,6 +155,14 @@ func TestRepeatedSizeCanChange(t *testing.T) {
 		{Filter: "a/legal/**", Age: 9}:            "refused",
 		{Filter: "a/legal/**", Age: 5, Bytes: 50}: "accepted",
 	})
+
+	// A policy that has only a size has never accepted that other topics push out what it is to keep.
+	wantVerdicts(t, []rule{{Filter: "a/**", Bytes: 50}, {Filter: "a/legal/**", Bytes: 50}}, map[rule]string{
+		{Filter: "a/legal/**", Bytes: 1}:              "accepted",
+		{Filter: "a/legal/**", Age: 9, Bytes: 1}:      "refused",
+		{Filter: "a/legal/**", KeepLast: 1, Bytes: 1}: "refused",
+		{Filter: "a/legal/**", Age: 9, Bytes: 50}:     "accepted",
+	})
 }
 
 // problem returns the text of a kind of problem in a caller's status, or "".
