@@ -21,9 +21,50 @@ import (
 //
 // For example, a checkpoint gets seq 90, and expires. Readers see no such topic, and an ordinary message must expect
 // the last seq 0. But FSM.Checkpoint still returns it, and the next checkpoint must expect 90.
+//
+// Any publisher can store checkpoints. So they have their own limit, and can't take the memory that groups need.
 
 // checkpointPrefix precedes the topic in the key of such a register. The value is the seq, followed by the payload.
 const checkpointPrefix, checkpointSeqBytes = "checkpoints/", 8
+
+// checkpointsLimit is how many bytes all checkpoints may take, in addition to the other registers.
+func (r Registers) checkpointsLimit() int64 { return r.limit / 8 }
+
+// CheckpointsUsed returns how much of their room the checkpoints take. At 1, there is none for a new one.
+func (r Registers) CheckpointsUsed() float64 {
+	return float64(r.checkpointBytes) / float64(r.roomForNewCheckpoints())
+}
+
+func (r Registers) roomForNewCheckpoints() int64 { return r.checkpointsLimit() * 3 / 4 }
+
+// HasRoomForCheckpoints reports whether the leader may propose checkpoints. It gets their payloads' sizes by topic.
+//
+// The leader refuses before Apply does, because only its error can say why. A new topic may use three quarters of the
+// limit, and one that has a checkpoint seven eighths, so that running programs continue. The rest is for the proposals
+// that aren't applied yet.
+func (r Registers) HasRoomForCheckpoints(payloadBytes map[string]int) bool {
+	var growth int64
+	room := r.checkpointsLimit() * 7 / 8
+	for name, bytes := range payloadBytes {
+		key := checkpointPrefix + name
+		old, exists := r.tree.Get([]byte(key))
+		growth += max(int64(len(key)+checkpointSeqBytes+bytes+registerOverhead)-registerBytes(key, old.Value), 0)
+		if !exists {
+			room = r.roomForNewCheckpoints()
+		}
+	}
+	return growth == 0 || r.checkpointBytes+growth <= room
+}
+
+// checkpointsFit reports whether the checkpoints of an atomic batch stay within their limit.
+func (r *registers) checkpointsFit(writes []message.Write) bool {
+	r.begin()
+	var growth int64
+	for _, w := range writes {
+		growth += max(r.growth(w.Key, w.Value), 0) // a topic that appears twice must not free its bytes twice
+	}
+	return growth == 0 || r.checkpointBytes+growth <= r.checkpointsLimit()
+}
 
 // Checkpoint is the last checkpoint of a topic. The zero value means that there is none.
 type Checkpoint struct {

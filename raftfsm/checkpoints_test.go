@@ -80,12 +80,20 @@ func TestCheckpointOfLevel1(t *testing.T) {
 	must.Equal(t, f.fsm.Checkpoint("m/a"), Checkpoint{Seq: 2, Payload: []byte("new")})
 }
 
-func TestCheckpointsShareTheLimitOfRegisters(t *testing.T) {
+func TestCheckpointsHaveTheirOwnLimit(t *testing.T) {
 	f, _ := newKeepingFixture(t)
-	f.fsm.state.registers.limit = 2 * registerOverhead
+	f.fsm.state.registers.limit = 8 * 2 * registerOverhead
 	must.Equal(t, f.commit(checkpointEntry("m/a", "1", 0)).Kind, Stored)
 	must.Equal(t, f.commit(message.Entry{Topic: "copy"}, checkpointEntry("m/b", "1", 0)).Kind, StorageFull)
 	must.Equal(t, f.commit(checkpointEntry("m/a", "22", 1)), Outcome{Kind: Stored, Seq: 2, AtomicBatches: 1})
+
+	before := f.fsm.Registers().checkpointBytes
+	f.restartFromSnapshot()
+	must.Equal(t, f.fsm.Registers().checkpointBytes, before)
+	must.Equal(t, f.fsm.Registers().Used(), 0)
+
+	f.must(Encode(Delete{Filter: "m/a", AsOf: 2}))
+	must.Equal(t, f.fsm.Registers().checkpointBytes, 0)
 }
 
 func TestDeleteDropsCheckpoints(t *testing.T) {

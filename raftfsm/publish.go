@@ -218,7 +218,7 @@ func (f *FSM) check(
 	if f.tooManyTopics(records, n, names, topics) {
 		return Outcome{Kind: TooManyTopics}, nil
 	}
-	if len(checkpoints) > 0 && !f.state.registers.fits(checkpoints) { // clients don't know RegistersFull
+	if len(checkpoints) > 0 && !f.state.registers.checkpointsFit(checkpoints) { // see HasRoomForCheckpoints
 		return Outcome{Kind: StorageFull}, nil
 	}
 	return Outcome{Kind: Stored, Seq: f.state.seq + 1}, checkpoints

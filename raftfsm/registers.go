@@ -5,6 +5,7 @@ import (
 	"context"
 	"iter"
 	"math"
+	"strings"
 
 	"chorale/internal/message"
 	"chorale/internal/topic"
@@ -17,8 +18,8 @@ import (
 // The writes of an entry go into one transaction, and readers see them all at once when the entry ends.
 
 const (
-	// RegistersLimit is how many bytes all registers of a cluster may take together. Every node keeps them in memory.
-	// A cluster of small nodes gets only a part of it; see capacity.go.
+	// RegistersLimit is how many bytes the registers of a cluster may take together, apart from checkpoints. Every node
+	// keeps them in memory. A cluster of small nodes gets only a part of it; see capacity.go.
 	RegistersLimit = 256 << 20
 	// registerOverhead is about what a register takes in memory besides its key and its value, in bytes.
 	registerOverhead = 400
@@ -46,8 +47,19 @@ type Registers struct {
 	tree    *iradix.Tree[Register]
 	version uint64
 	floor   uint64
-	bytes   int64 // the sum of registerBytes
+	bytes   int64 // the sum of registerBytes, without the checkpoints
 	limit   int64
+
+	checkpointBytes int64 // they have their own limit; see checkpoints.go
+}
+
+// count adds to the bytes of the kind of register that has this key.
+func (r *Registers) count(key string, bytes int64) {
+	if strings.HasPrefix(key, checkpointPrefix) {
+		r.checkpointBytes += bytes
+	} else {
+		r.bytes += bytes
+	}
 }
 
 // Used returns how much of their limit the registers take. 1 means all of it.
@@ -149,7 +161,7 @@ func (r *registers) get(key string) Register {
 
 // set replaces a register, or deletes it if the value is empty.
 func (r *registers) set(key string, next Register) {
-	r.bytes += r.growth(key, next.Value)
+	r.count(key, r.growth(key, next.Value))
 	if len(next.Value) == 0 {
 		r.txn.Delete([]byte(key))
 	} else {
@@ -165,7 +177,6 @@ func (r *registers) growth(key string, value []byte) int64 {
 // fits reports whether the writes of an atomic batch stay within the limit. An atomic batch whose first register
 // exists may exceed the limit by an eighth, so that existing groups keep working while new ones are refused.
 func (r *registers) fits(writes []message.Write) bool {
-	r.begin()
 	var growth int64
 	for _, w := range writes {
 		if !w.CheckOnly {
@@ -299,7 +310,7 @@ func (s *restored) readRegisters(r *snapshotfile.Reader) {
 			r.Fail("register %q is empty or out of order", key)
 		}
 		txn.Insert(key, register)
-		s.state.registers.bytes += registerBytes(borrow(key), register.Value)
+		s.state.registers.count(borrow(key), registerBytes(borrow(key), register.Value))
 		last = key
 	}
 

@@ -1,6 +1,7 @@
 package replica
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"time"
@@ -151,6 +152,15 @@ type findings struct {
 	// uncomposed has the topics that must exist already, because their names aren't topic.Composed.
 	uncomposed []string
 	topics     [][]byte // of the batch, including its registers
+	// checkpoints has the largest payload of each topic's checkpoints, in bytes.
+	checkpoints map[string]int
+}
+
+func (f *findings) addCheckpoint(name string, payloadBytes int) {
+	if f.checkpoints == nil {
+		f.checkpoints = map[string]int{}
+	}
+	f.checkpoints[name] = max(f.checkpoints[name], payloadBytes)
 }
 
 // check applies the rules that don't depend on the state of the cluster.
@@ -188,6 +198,9 @@ func check(batch []byte) (found findings, err error) {
 		}
 		if n := len(r.Payload()); n > found.largest.bytes {
 			found.largest = payload{i, n}
+		}
+		if name := b.Topics[r.Topic()]; r.IsCheckpoint(name) {
+			found.addCheckpoint(string(name), len(r.Payload()))
 		}
 	}
 
@@ -234,6 +247,20 @@ func (r *Replica) CheckTwins(name string, mayKnow func(twin string) bool) error 
 	return nil
 }
 
+// checkpointsAdvice says how to make room for checkpoints.
+const checkpointsAdvice = "Delete the topics of unused checkpoints with chorale delete, " +
+	"or raise the setting topic-limit if all nodes have enough memory"
+
+// checkCheckpoints refuses checkpoints for which the cluster has no room.
+func (r *Replica) checkCheckpoints(found findings) error {
+	keepsSome := len(found.checkpoints) > 0 && r.fsm.View().Features >= raftfsm.Level2
+	if keepsSome && !r.fsm.Registers().HasRoomForCheckpoints(found.checkpoints) {
+		return fmt.Errorf("the checkpoints of mirrors and imports have used up their part of the cluster's memory. %s",
+			checkpointsAdvice)
+	}
+	return nil
+}
+
 // propose gives a batch to Raft if this leader has the capacity for it, and its token is still valid.
 func (r *Replica) propose(
 	ctx context.Context, by Publisher, batch []byte, found findings, done func([]raftfsm.Outcome, error),
@@ -242,7 +269,7 @@ func (r *Replica) propose(
 		done(nil, fmt.Errorf("%w: %w", ErrInvalid, newPayloadError(found.largest, limit)))
 		return
 	}
-	if err := r.checkSpelling(by, found); err != nil {
+	if err := cmp.Or(r.checkSpelling(by, found), r.checkCheckpoints(found)); err != nil {
 		done(nil, fmt.Errorf("%w: %w", ErrInvalid, err))
 		return
 	}
