@@ -3,15 +3,12 @@ package main
 import (
 	"bufio"
 	"cmp"
-	"encoding/binary"
 	"io"
 	"time"
 
 	"chorale/client"
-	"chorale/cmd/internal/messagefile"
 
 	"github.com/parquet-go/parquet-go"
-	"github.com/parquet-go/parquet-go/encoding/thrift"
 )
 
 // This file writes the formats of "chorale export". A row group here is Parquet's.
@@ -141,14 +138,13 @@ func (w *jsonWriter) Close() error {
 
 // parquetWriter writes a Parquet file.
 type parquetWriter struct {
-	out      io.Writer
 	rows     *parquet.GenericWriter[exportRow]
 	batch    []exportRow
 	buffered int // bytes in the current row group
 }
 
 func newParquetWriter(out io.Writer) *parquetWriter {
-	return &parquetWriter{out: out, rows: parquet.NewGenericWriter[exportRow](out,
+	return &parquetWriter{rows: parquet.NewGenericWriter[exportRow](out,
 		parquet.Compression(&parquet.Zstd), parquet.DictionaryMaxBytes(1<<20),
 		// Bounds are whole values, so they would copy payloads into the file's footer.
 		parquet.DataPageStatistics(false), parquet.SkipPageBounds("payload"), parquet.SkipPageBounds("payload_binary"),
@@ -172,29 +168,4 @@ func (p *parquetWriter) writeBatch(messages []client.Delivery) error {
 	return p.rows.Flush()
 }
 
-// Close ends the file with a footer that names no page index.
-//
-// parquet-go 0.34 always writes that index, and claims in it that a column without bounds has only empty values.
-// Engines such as DataFusion then skip rows that match.
-// Readers use only the last footer, so a second one hides the index.
-func (p *parquetWriter) Close() error {
-	if err := p.rows.Close(); err != nil {
-		return err
-	}
-
-	metadata := p.rows.File().Metadata()
-	for _, group := range metadata.RowGroups {
-		for i := range group.Columns {
-			c := &group.Columns[i]
-			c.ColumnIndexOffset, c.ColumnIndexLength, c.OffsetIndexOffset, c.OffsetIndexLength = 0, 0, 0, 0
-		}
-	}
-
-	footer, err := thrift.Marshal(new(thrift.CompactProtocol), metadata)
-	if err != nil {
-		return err
-	}
-	footer = binary.LittleEndian.AppendUint32(footer, uint32(len(footer)))
-	_, err = p.out.Write(append(footer, messagefile.ParquetMagic...))
-	return err
-}
+func (p *parquetWriter) Close() error { return p.rows.Close() }

@@ -49,10 +49,12 @@ var (
 	}
 )
 
-func TestExportHasNoPageIndex(t *testing.T) {
+// TestExportHasNoFalsePageIndex has columns without bounds. With an index of those, engines skip rows that match.
+func TestExportHasNoFalsePageIndex(t *testing.T) {
 	for _, c := range parquetExportOf(t, exportedText, exportedBinary).Metadata().RowGroups[0].Columns {
-		if c.ColumnIndexOffset != 0 {
-			t.Errorf("%s has a page index", c.MetaData.PathInSchema)
+		name := c.MetaData.PathInSchema[0]
+		if indexed := c.ColumnIndexOffset != 0; indexed == strings.HasPrefix(name, "payload") {
+			t.Errorf("%s: has a page index: %v", name, indexed)
 		}
 	}
 }
