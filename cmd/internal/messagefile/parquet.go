@@ -2,13 +2,14 @@ package messagefile
 
 import (
 	"cmp"
+	"encoding/binary"
 	"encoding/json/jsontext"
 	"errors"
 	"fmt"
 	"io"
-	"iter"
 
 	"chorale/client"
+	"chorale/internal/message"
 
 	"github.com/parquet-go/parquet-go"
 )
@@ -16,8 +17,8 @@ import (
 const (
 	// ParquetMagic begins and ends a Parquet file.
 	ParquetMagic = "PAR1"
-	// rowsPerRead is small, because each row can have 16 MiB.
-	rowsPerRead = 16
+	// maxFooterBytes is enough for about 100,000 columns in all row groups together.
+	maxFooterBytes = 10 << 20
 )
 
 // parquetFile reads rows with the file's own schema. The library can convert them to a Go type, but then it makes up
@@ -32,7 +33,7 @@ func openParquet(r *io.SectionReader, o Options) (File, error) {
 	file, root, err := readFooter(r)
 	if err == nil {
 		err = guarded(func() error {
-			return cmp.Or(checkSingleFile(r, file.Metadata()), checkDeltas(file.Metadata()), checkDictionaries(file))
+			return cmp.Or(checkSingleFile(r, file.Metadata()), checkDeltas(file.Metadata()), checkPages(file, root))
 		})
 	}
 	if err != nil {
@@ -50,9 +51,24 @@ func openParquet(r *io.SectionReader, o Options) (File, error) {
 	return f, checkMessageColumns(p.root.names, "payload_binary")
 }
 
+// footerSize returns the number before the magic at the end of a file, or 0 if the file has no such end.
+func footerSize(r *io.SectionReader) int64 {
+	var end [8]byte
+	if _, err := r.ReadAt(end[:], r.Size()-8); err != nil || string(end[4:]) != ParquetMagic {
+		return 0
+	}
+	return int64(binary.LittleEndian.Uint32(end[:]))
+}
+
 func readFooter(r *io.SectionReader) (file *parquet.File, root *column, err error) {
+	if size := footerSize(r); size > maxFooterBytes {
+		return nil, nil, fmt.Errorf("its footer has %s, but at most %s are allowed: "+
+			"write it again with larger row groups, or as several files", message.Size(int(size)), message.Size(maxFooterBytes))
+	}
+
 	err = guarded(func() (err error) {
-		file, err = parquet.OpenFile(r, r.Size(), parquet.SkipPageIndex(true), parquet.SkipBloomFilters(true))
+		file, err = parquet.OpenFile(r, r.Size(), parquet.SkipPageIndex(true), parquet.SkipBloomFilters(true),
+			parquet.FileCompressionCodecs(javaSnappy{&parquet.Snappy}))
 		if err == nil {
 			root, _ = newColumn(file.Root(), file.Metadata().Schema)
 		}
@@ -75,56 +91,25 @@ func (p parquetFile) entries(yield func(Entry, error) bool) {
 	var reused record
 	number := uint64(0)
 	for _, group := range p.file.RowGroups() {
-		for row, err := range p.rows(group) {
-			if err != nil {
+		rows := newRowReader(group)
+		for range group.NumRows() {
+			var row fields
+			if err := guarded(func() (err error) { row, err = rows.next(p.root); return err }); err != nil {
 				yield(Entry{}, fmt.Errorf("can't read the Parquet file after row %d: %w", number, err))
 				return
 			}
 
-			e, err := p.entry(row, &reused)
+			e, err := Entry{}, errLargeRow
+			if !rows.tooLarge() {
+				e, err = p.entry(row, &reused)
+			}
 			number++
 			e.Number = number
 			if !yield(e, Malformed(number, err)) {
 				return
 			}
 		}
-	}
-}
-
-// rows yields the rows of a row group. It stops after an error.
-func (p parquetFile) rows(group parquet.RowGroup) iter.Seq2[fields, error] {
-	return func(yield func(fields, error) bool) {
-		var rows parquet.Rows
-		err := guarded(func() error { rows = group.Rows(); return nil })
-		if err == nil {
-			defer rows.Close()
-		}
-
-		batch := make([]parquet.Row, rowsPerRead)
-		var assembled []fields
-		var values leaves
-		left := group.NumRows()
-		for err == nil && left > 0 {
-			assembled = assembled[:0]
-			err = guarded(func() error {
-				n, err := rows.ReadRows(batch)
-				for _, row := range batch[:n] {
-					values = values.of(row)
-					assembled = append(assembled, values.fields(p.root))
-				}
-				return err
-			})
-
-			left -= int64(len(assembled))
-			for _, row := range assembled {
-				if !yield(row, nil) {
-					return
-				}
-			}
-		}
-		if left != 0 || (err != nil && err != io.EOF) {
-			yield(fields{}, cmp.Or(err, io.ErrUnexpectedEOF))
-		}
+		rows.close()
 	}
 }
 

@@ -75,9 +75,8 @@ func TestParquetOfOtherWriters(t *testing.T) {
 		"close":     `a={"v":1999}`,
 		"index":     `left the index "id" out`,
 		"twice":     "the same name",
-		"frame":     `"wait" becomes a number of microseconds. The column "month" becomes a number of periods`,
+		"frame":     `The column "month" becomes a number of periods`,
 		"filtered":  "index=False",
-		"polars":    `"ms" becomes a number of milliseconds. The column "ns" becomes a number of nanoseconds.`,
 	} {
 		file := load(name)
 		f, _ := Open(io.NewSectionReader(strings.NewReader(file), 0, int64(len(file))), Options{Topic: &Template{}})

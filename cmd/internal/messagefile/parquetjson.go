@@ -10,6 +10,8 @@ import (
 	"strconv"
 	"time"
 
+	"chorale/internal/message"
+
 	"github.com/parquet-go/parquet-go"
 	"github.com/parquet-go/parquet-go/format"
 )
@@ -20,6 +22,9 @@ import (
 func appendJSON(b []byte, value any) (_ []byte, err error) {
 	switch v := value.(type) {
 	case cell:
+		if v.Kind() == parquet.ByteArray && len(b)+len(v.ByteArray()) > message.MaxPayloadBytes {
+			return nil, errLargeRow
+		}
 		if b, err = v.appendJSON(b); err != nil {
 			return nil, fmt.Errorf("the column %s %w", v.column.path(), err)
 		}
@@ -63,21 +68,16 @@ func appendEach(b []byte, brackets string, values []any, item func([]byte, int) 
 		if b, err = item(b, i); err != nil {
 			return nil, err
 		}
+		if len(b) > message.MaxPayloadBytes {
+			return nil, errLargeRow
+		}
 	}
 	return append(b, brackets[1]), nil
 }
 
-// logical returns the logical type of a cell, or nil. The library derives it from the converted type if necessary.
-func (c cell) logical() format.LogicalTypeValue {
-	if t := c.column.Type().LogicalType(); t != nil {
-		return t.Value
-	}
-	return nil
-}
-
 // isBytes reports whether a cell has text or binary data.
 func (c cell) isBytes() bool {
-	_, isDecimal := c.logical().(*format.DecimalType)
+	_, isDecimal := c.column.logical.(*format.DecimalType)
 	return c.Kind() == parquet.ByteArray && !isDecimal
 }
 
@@ -85,7 +85,7 @@ const localTime = "2006-01-02T15:04:05.999999999"
 
 // isInfinite reports whether a cell has DuckDB's date or timestamp "infinity" or "-infinity".
 func (c cell) isInfinite() bool {
-	switch c.logical().(type) {
+	switch c.column.logical.(type) {
 	case *format.DateType:
 		return max(c.integer(), -c.integer()) == math.MaxInt32
 	case *format.TimestampType:
@@ -105,7 +105,7 @@ func (c cell) appendJSON(b []byte) ([]byte, error) {
 		return jsontext.AppendQuote(b, at.UTC().Format(localTime))
 	}
 
-	switch t := c.logical().(type) {
+	switch t := c.column.logical.(type) {
 	case *format.StringType, *format.EnumType:
 		b, err := jsontext.AppendQuote(b, c.ByteArray())
 		if err != nil {
@@ -194,7 +194,7 @@ const secondsPerDay = 24 * 60 * 60
 
 // timestamp returns the time in a cell, if it has one. A time without a zone is returned as if it were in UTC.
 func (c cell) timestamp() (at time.Time, zoned, ok bool) {
-	if t, ok := c.logical().(*format.TimestampType); ok {
+	if t, ok := c.column.logical.(*format.TimestampType); ok {
 		return since1970(c.Int64(), t.Unit), t.IsAdjustedToUTC, true
 	}
 	if c.Kind() != parquet.Int96 {

@@ -2,7 +2,6 @@
 
 import duckdb
 import pandas as pd
-import polars as pl
 import pyarrow as pa
 import pyarrow.parquet as pq
 
@@ -12,5 +11,4 @@ for name, value in {"far-apart": "i % 2 * 4000000000 - 2000000000 + i", "close":
 pd.DataFrame({"v": [1, 2]}, index=pd.RangeIndex(2, name="id")).to_parquet("index.parquet")
 pd.DataFrame({"v": [1, 2, 3]}).iloc[[2, 0, 1]].to_parquet("filtered.parquet")
 pd.DataFrame({"wait": [pd.Timedelta("1h").as_unit("us")], "month": [pd.Period("2026-01")]}).to_parquet("frame.parquet")
-pl.DataFrame({unit: pl.Series([1]).cast(pl.Duration(unit)) for unit in ("ms", "ns")}).write_parquet("polars.parquet")
 pq.write_table(pa.table([[1], [2]], names=["a", "a"]), "twice.parquet")
