@@ -32,8 +32,13 @@ func newImportRig(t *testing.T) importRig {
 // imports runs an import. The pattern must match "exit CODE: STDERR".
 func (r importRig) imports(in io.Reader, pattern string, flags ...string) {
 	r.Helper()
+	r.importsPath("-", in, pattern, flags...)
+}
+
+func (r importRig) importsPath(path string, in io.Reader, pattern string, flags ...string) {
+	r.Helper()
 	var errs bytes.Buffer
-	code := run(append([]string{"import", "-", "--addr", r.cluster.Addresses()[0]}, flags...), in, io.Discard, &errs)
+	code := run(append([]string{"import", path, "--addr", r.cluster.Addresses()[0]}, flags...), in, io.Discard, &errs)
 	if got := fmt.Sprintf("exit %d: %s", code, &errs); !regexp.MustCompile("(?s)" + pattern).MatchString(got) {
 		r.Errorf("got %s\nwant %s", got, pattern)
 	}
@@ -154,7 +159,7 @@ func TestImportComposesNames(t *testing.T) {
 		fmt.Fprintf(&lines, `{"topic": "%s", "payload": "%d"}`+"\n", name, i+1)
 	}
 	r.imports(strings.NewReader(lines.String()), "^exit 0: 6 messages stored.*name of 3 topics to .*NFC")
-	r.imports(strings.NewReader(lines.String()), "^exit 0: 0 messages stored; 6 were stored before")
+	r.imports(strings.NewReader(lines.String()), "^exit 4: 0 messages stored; 6 were stored before")
 	r.wantPayloads("a/"+composed, "1 3 4")
 	r.wantPayloads("old/_dead/"+decomposed, "0 2")
 	r.wantPayloads("new/_dead/"+composed, "5")

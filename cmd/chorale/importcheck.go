@@ -8,14 +8,12 @@ import (
 	"fmt"
 	"hash"
 	"io"
-	"maps"
 	"slices"
 	"strings"
 
 	"chorale/api"
 	"chorale/client"
 	"chorale/client/admin"
-	"chorale/client/respell"
 	"chorale/cmd/internal/cli"
 	"chorale/cmd/internal/messagefile"
 	"chorale/internal/message"
@@ -34,8 +32,10 @@ type importPlan struct {
 	id        client.ProducerID
 	most      topic.Usage // of the topic limit, if each message had a new topic
 	malformed bool        // some lines are skipped
-	starts    []marker    // of the first messages and the last; the import marks starts[0]. A sample has none
 	topics    hash.Hash   // of those that --topic gives, because two templates can give the same ones
+
+	partial    []client.ProducerID // markers that say that only a part is stored. The import sets the first one
+	firstTopic string              // for marks
 
 	// The first and the last message that the cluster would refuse. Those that an earlier run has stored don't matter.
 	refusals []refusal
@@ -48,7 +48,7 @@ type refusal struct {
 
 // prepare checks a whole file against the cluster, and sets r.before.
 func (r *importRun) prepare(
-	cmd *cobra.Command, c *client.Client, file *io.SectionReader, o messagefile.Options,
+	cmd *cobra.Command, c *client.Client, path string, file *io.SectionReader, o messagefile.Options,
 ) (plan importPlan, err error) {
 	ctx := cmd.Context()
 	plan.File = messagefile.Sample(file, int64(r.cap))
@@ -61,6 +61,7 @@ func (r *importRun) prepare(
 		surveyed = plan.File
 	}
 	r.unit = plan.Unit
+	plan.partial = []client.ProducerID{r.markerOfPath(path)}
 
 	status, err := admin.New(c).Status(ctx, "")
 	if err != nil {
@@ -78,7 +79,7 @@ func (r *importRun) prepare(
 	if err != nil {
 		return plan, err
 	}
-	incomplete, err := anyIncomplete(ctx, c, plan.starts) // first, in case another run of this file is just starting
+	incomplete, err := anySet(ctx, c, plan.partial...) // first, in case another run of this file is just starting
 	if err != nil {
 		return plan, err
 	}
@@ -144,8 +145,6 @@ func (r *importRun) survey(
 ) error {
 	partitions := partitionSet{}
 	plan.topics = sha256.New()
-	var last messagefile.Entry
-	skippedFirst := 0
 	for e, err := range source {
 		bad, malformed := errors.AsType[*tsv.LineError](err)
 		switch {
@@ -153,9 +152,6 @@ func (r *importRun) survey(
 			return ctx.Err()
 		case malformed && r.skipBad:
 			plan.malformed = true
-			if plan.most.Topics == 0 {
-				skippedFirst++
-			}
 			continue
 		case malformed && r.sample: // it is stored up to this line
 			return nil
@@ -175,24 +171,14 @@ func (r *importRun) survey(
 			fmt.Fprintln(plan.topics, e.Topic)
 		}
 		plan.most = plan.most.With(e.Topic, partitions.add(e.Topic))
-		if len(plan.starts) <= addedMessages && !r.sample {
-			plan.starts = append(plan.starts, r.markerOfStart(e))
+		if plan.firstTopic == "" {
+			plan.firstTopic = topic.Compose(e.Topic)
+			plan.partial = append(plan.partial, r.markerOfStart(e))
 		}
-		payload := append(last.Payload[:0], e.Payload...)
-		last = e
-		last.Payload = payload
 		if err := allows(e.Message); err != nil {
 			plan.refusals = append(plan.refusals[:min(len(plan.refusals), 1)],
 				refusal{uint64(plan.most.Topics), r.at(e.Number, err)})
 		}
-	}
-
-	switch {
-	case len(plan.starts) == 0:
-	case skippedFirst > addedMessages: // after a repair, the first message won't be among the first ones
-		plan.starts = slices.Insert(plan.starts, 0, r.markerOfStart(last))
-	default:
-		plan.starts = append(plan.starts, r.markerOfStart(last))
 	}
 	return nil
 }
@@ -216,6 +202,9 @@ func (p *importCmd) producerOf(
 	}
 	if plan.Separator != 0 {
 		fmt.Fprintf(hash, "separator %q", plan.Separator)
+	}
+	if p.encoding != "" {
+		fmt.Fprintf(hash, "encoding %q", p.encoding)
 	}
 	if _, err := io.Copy(hash, cli.Interruptible(ctx, text)); err != nil {
 		return id, err
@@ -292,81 +281,4 @@ func (r *importRun) checkTopicLimit(
 		}
 	}
 	return nil
-}
-
-// checkEarlierRuns fails if the cluster has refused messages of earlier runs, or no longer has them.
-func (r *importRun) checkEarlierRuns(ctx context.Context, c *client.Client, plan importPlan) error {
-	marks, err := lastNumber(ctx, c, markerOfRefusals(plan.id))
-	if err != nil {
-		return err
-	}
-	if marks > 0 {
-		return errors.New("the import is incomplete: the cluster has refused lines of an earlier run. They are missing, " +
-			"although the summary counts them as stored before. Use chorale publish for them")
-	}
-
-	names := respell.Names{Target: c, Options: r.names.Options}
-	defer names.Close(ctx)
-	want := map[string]uint64{}
-	for stored, count := range r.counts {
-		name, _, err := names.InTarget(ctx, stored)
-		if err != nil {
-			return err
-		}
-		want[name] += count
-	}
-
-	lost, err := lostTopic(ctx, c, want, r.names.Options)
-	if lost == "" {
-		return err
-	}
-	return fmt.Errorf("an earlier run has stored messages of this file, but those of the topic %s were deleted or have "+
-		"expired since. To store the whole file again, choose a new --name", lost)
-}
-
-// lostTopic returns a topic that has had fewer messages than it should, or whose messages have all expired.
-// It returns "" if there is none. It changes want.
-func lostTopic(
-	ctx context.Context, c *client.Client, want map[string]uint64, o client.PublisherOptions,
-) (string, error) {
-	status, err := admin.New(c).Status(ctx, "")
-	if err != nil {
-		return "", err
-	}
-	oldest := max(status.GetOldestSeq(), 1)
-
-	for t, err := range c.Topics(ctx) {
-		if err != nil {
-			return "", err
-		}
-		if count, ok := want[t.Name]; ok && (t.PublishedMessages < count || t.LastSeq < max(t.TrimSeq, oldest)) {
-			return t.Name, nil
-		}
-		delete(want, t.Name)
-	}
-
-	// The other topics don't exist, or the caller may only publish to them.
-	pub, err := c.Publisher(o)
-	if err != nil {
-		return "", err
-	}
-	defer pub.Close(ctx)
-
-	for names := range slices.Chunk(slices.Sorted(maps.Keys(want)), 1024) {
-		var results []*client.Result
-		for _, name := range names {
-			results = append(results, pub.Publish(ctx, probe(name)))
-		}
-		for i, result := range results {
-			_, err := result.Wait(ctx)
-			failed, ok := errors.AsType[*client.ConditionError](err)
-			switch {
-			case !ok:
-				return "", fmt.Errorf("can't check that the messages of earlier runs still exist: %w", err)
-			case failed.LastSeq < oldest:
-				return names[i], nil
-			}
-		}
-	}
-	return "", nil
 }

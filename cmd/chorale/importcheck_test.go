@@ -4,6 +4,8 @@ import (
 	"crypto/sha256"
 	"fmt"
 	"io"
+	"os"
+	"path/filepath"
 	"strings"
 	"testing"
 	"time"
@@ -28,6 +30,13 @@ func (r importRig) importsText(text, pattern string, flags ...string) {
 	r.imports(strings.NewReader(text), pattern, flags...)
 }
 
+// importsFile saves a text, and imports that file.
+func (r importRig) importsFile(path, text, pattern string, flags ...string) {
+	r.Helper()
+	must.OK(r, os.WriteFile(path, []byte(text), 0o600))
+	r.importsPath(path, nil, pattern, flags...)
+}
+
 func TestImportChecksPayloadLimitFirst(t *testing.T) {
 	r := newImportRig(t)
 	file := jsonLines("a/1", "1", "a/2", strings.Repeat("x", 1<<20+1), "a/3", "3")
@@ -46,56 +55,62 @@ func TestImportChecksRightsFirst(t *testing.T) {
 	r.importsText(jsonLines("a/1", "1", "b/2", "2"), "^exit [^0].*line 2: .*may not publish to b/2\nNothing was", token)
 	r.importsText(jsonLines("a/1", "1"), "^exit 0: 1 message stored", token)
 	r.wantPayloads("a/**", "1")
-
-	// A token that can't read learns of a deletion, too.
-	r.importsText(jsonLines("a/1", "1"), "^exit 0: 0 messages stored", token)
-	runAt(t, r.cluster, nil, "delete", "a/1", "--yes")
-	r.importsText(jsonLines("a/1", "1"), "^exit 1.*a/1 were deleted", token)
 }
 
 func TestImportRecognizesEquivalentTemplates(t *testing.T) {
 	r := newImportRig(t)
 	r.importsText("Id,n\n1,2\n", "^exit 0: 1 message stored", "--topic=a/{id}")
-	r.importsText("Id,n\n1,2\n", "^exit 0: 0 messages stored", "--topic=a/{Id}")
+	r.importsText("Id,n\n1,2\n", "^exit 4: 0 messages stored", "--topic=a/{Id}")
 	r.importsText("Id,n\n1,2\n", "^exit 0: 1 message stored", "--topic=a/{n}")
 }
 
-func TestImportAfterDeletion(t *testing.T) {
+func TestImportFailsIfRepeated(t *testing.T) {
 	r := newImportRig(t)
-	file := jsonLines("a/1", "1", "a/2", "2", "a/2", "3")
-	r.importsText(file, "^exit 0")
-	runAt(t, r.cluster, nil, "delete", "a/2", "--yes")
-	r.importsText(file, "^exit 1.*a/2 were deleted.*--name")
+	old, newer := jsonLines("a/1", "old"), jsonLines("a/1", "new")
+	r.importsText(old, "^exit 0")
+	r.importsText(newer, "^exit 0")
+	r.importsFile(filepath.Join(t.TempDir(), "copy"), old, "^exit 4.*already imported.*--name")
+	r.wantPayloads("a/1", "old new")
 
-	runAt(t, r.cluster, nil, "publish", "a/2", "new")
-	r.importsText(file, "^exit 1.*a/2 were deleted")
-	r.importsText(file, "^exit 0: 3 messages stored", "--name=again")
+	runAt(t, r.cluster, nil, "delete", "a/1", "--yes")
+	r.importsText(old, "^exit 4.*--name")
+	r.importsText(old, "^exit 0: 1 message stored", "--name=again")
+	r.wantPayloads("a/1", "old")
 }
 
 func TestImportRecognizesRepairedFile(t *testing.T) {
 	r := newImportRig(t)
-	rest := jsonLines("a/2", "2", "a/3", "3")
-	r.importsText("garbage\n"+rest, "^exit 0.*skipped line 1: .*2 messages stored", "--skip-bad")
-	r.importsText("garbage\n"+rest, "^exit 0.*2 were stored before", "--skip-bad")
-	r.importsText(jsonLines("a/1", "1")+rest, "^exit 1.*only the missing lines")
-	r.importsText(jsonLines("a/1", "1"), "^exit 0")
+	dir := t.TempDir()
+	path, rest := filepath.Join(dir, "may"), jsonLines("a/2", "2", "a/3", "3")
+	r.importsFile(path, "garbage\n"+rest, "^exit 0.*skipped line 1: .*2 messages stored", "--skip-bad")
+	r.importsFile(path, "garbage\n"+rest, "^exit 4.*2 were stored before", "--skip-bad")
+
+	link := filepath.Join(dir, "link")
+	must.OK(t, os.Symlink(path, link))
+	for _, spelling := range []string{path, dir + "/./may", link} {
+		r.importsFile(spelling, jsonLines("a/1", "1")+rest, "^exit 1.*all but the skipped lines")
+	}
+	r.importsFile(filepath.Join(dir, "missing"), jsonLines("a/1", "1"), "^exit 0")
 	r.wantPayloads("a/**", "2 3 1")
-	r.importsText(jsonLines("a/1", "1")+rest, "^exit 0: 3 messages stored", "--name=again")
+
+	r.importsFile(path, jsonLines("a/1", "1")+rest, "^exit 0: 3 messages stored", "--name=again")
+	r.importsFile(filepath.Join(t.TempDir(), "may"), rest, "^exit 0: 2 messages stored") // it only begins alike
 }
 
-func TestImportRecognizesManyRepairedLines(t *testing.T) {
+func TestImportWithEncoding(t *testing.T) {
 	r := newImportRig(t)
-	file := func(id string) string { return "id,n\n" + strings.Repeat(id+",0\n", addedMessages+2) + "2,2\n3,3\n" }
-	r.importsText(file(""), "^exit 0.*2 messages stored", "--topic=a/{id}", "--skip-bad")
-	r.importsText(file("1"), "^exit 1.*only the missing lines", "--topic=a/{id}")
-	r.wantPayloads("a/**", `{"id":"2","n":"2"} {"id":"3","n":"3"}`)
+	const file, template = "id,city\n1,Bern\n2,Z\xfcrich\n", "--topic=a/{id}"
+	r.importsText(file, "^exit 1.*line 3: .*--encoding.*Nothing was imported\n$", template, "--skip-bad")
+	r.importsText(file, "^exit 2.*--encoding", template, "--encoding=ansi-ish")
+	r.importsText(file, "^exit 0: 2 messages stored", template, "--encoding=windows-1252")
+	r.wantPayloads("a/**", `{"id":"1","city":"Bern"} {"id":"2","city":"Zürich"}`)
 }
 
 // TestImportRecognizesEditedFile stops an import in the middle: a fatal error and a kill leave the same marks.
 func TestImportRecognizesEditedFile(t *testing.T) {
 	r := newImportRig(t)
 	file := jsonLines("a/1", "1", "a/2", "2", "a/3", "3")
-	edited := jsonLines("a/0", "0", "a/1", "1", "a/2", "two", "a/3", "3")
+	edited := jsonLines("a/1", "one", "a/2", "2", "a/3", "3")
 
 	cmd, c := newImportCmd(), r.cluster.Client()
 	cmd.SetContext(t.Context())
@@ -103,7 +118,7 @@ func TestImportRecognizesEditedFile(t *testing.T) {
 	first := importRun{importCmd: &importCmd{timeout: time.Minute}, bar: &cli.Progress{}}
 	first.names = first.namesIn(cmd, c)
 	content := io.NewSectionReader(strings.NewReader(file), 0, int64(len(file)))
-	plan, err := first.prepare(cmd, c, content, messagefile.Options{})
+	plan, err := first.prepare(cmd, c, "-", content, messagefile.Options{})
 	must.OK(t, err)
 	whole := plan.Entries
 	plan.Entries = func(yield func(messagefile.Entry, error) bool) {
@@ -124,8 +139,8 @@ func TestImportRecognizesEditedFile(t *testing.T) {
 	r.wantPayloads("a/**", "1 2 3")
 
 	// After a complete import, another file is new.
-	r.importsText(file, "^exit 0: 0 messages stored")
-	r.importsText(edited, "^exit 0: 4 messages stored")
+	r.importsText(file, "^exit 4: 0 messages stored")
+	r.importsText(edited, "^exit 0: 3 messages stored")
 }
 
 func TestImportWithAnotherSeparator(t *testing.T) {
@@ -148,6 +163,27 @@ func TestImportContinues(t *testing.T) {
 	r.wantPayloads("a/**", "1 2")
 }
 
+// TestImportContinuesOldMarks leaves what 28b8b188 leaves after one row. It has taken a quote within a cell as text.
+func TestImportContinuesOldMarks(t *testing.T) {
+	r := newImportRig(t)
+	const file, first = "id,time\n1,noon\n2,5\"\n", `{"id":"1","time":"noon"}`
+	topics := sha256.Sum256([]byte("a/1\na/2\n"))
+	for text, m := range map[string]client.Message{
+		fmt.Sprintf("topics %xseparator ','%s", topics, file): {Topic: "a/1", Payload: []byte(first)},
+		fmt.Sprintf(`first "" "a/1" "" [] %q`, first):         {Topic: "a/1", ExpectedLastSeq: new(uint64(1 << 62))},
+	} {
+		pub := must.Get(r.cluster.Client().Publisher(client.PublisherOptions{Producer: marker([]byte(text))}))
+		pub.Publish(t.Context(), m)
+		_ = pub.Close(t.Context()) // the mark's condition fails
+	}
+
+	edited := "id,time\n1,noon\n2,six\n"
+	r.importsText(edited, "^exit 1.*only a part is imported", "--topic=a/{id}")
+	r.importsText(file, "^exit 0: 1 message stored.*1 were stored before", "--topic=a/{id}", "--quoting=none")
+	r.wantPayloads("a/**", first+` {"id":"2","time":"5\""}`)
+	r.importsText(edited, "^exit 0: 2 messages stored", "--topic=a/{id}")
+}
+
 func TestImportRecords(t *testing.T) {
 	r := newImportRig(t)
 	const file = "Account;Amount\r\n007;1,50\r\n"
@@ -155,7 +191,7 @@ func TestImportRecords(t *testing.T) {
 	r.importsText(file, "^exit 2.*--topic", "--topic=a/{account")
 	r.importsText(file, "^exit 2.*--separator", "--topic=a/{account}", "--separator=;;")
 	r.importsText(file, "^exit 0: 1 message stored", "--topic=a/{account}")
-	r.importsText(file, "^exit 0: 0 messages stored", "--topic=a/{account}", "--separator=;")
+	r.importsText(file, "^exit 4: 0 messages stored", "--topic=a/{account}", "--separator=;")
 	r.importsText(file, "^exit 0: 1 message stored", "--topic=b/{account}")
 	r.wantPayloads("a/007", `{"Account":"007","Amount":"1,50"}`)
 	r.importsText(`[{"id": 1}, {}]`, "^exit 1.*record 2: ", "--topic=c/{id}")

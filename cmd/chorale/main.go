@@ -22,10 +22,11 @@ import (
 
 // Exit codes.
 const (
-	exitOK      = 0
-	exitFailure = 1
-	exitUsage   = 2
-	exitFinal   = 3 // restarting a mirror wouldn't help
+	exitOK       = 0
+	exitFailure  = 1
+	exitUsage    = 2
+	exitFinal    = 3 // restarting a mirror wouldn't help
+	exitImported = 4 // an earlier run has imported the whole file
 )
 
 func main() {
@@ -71,8 +72,11 @@ func run(args []string, in io.Reader, out, errs io.Writer) int {
 	}
 
 	fmt.Fprintf(cmd.ErrOrStderr(), "chorale: %v\n", err)
-	if errors.As(err, new(finalError)) {
+	switch {
+	case errors.As(err, new(finalError)):
 		return exitFinal
+	case errors.Is(err, errImported):
+		return exitImported
 	}
 	return exitFailure
 }
@@ -106,7 +110,7 @@ A later version can change or remove an experimental command.
 With --json, sizes are in bytes, durations in seconds, and times RFC 3339 in UTC.
 
 Exit codes: 0 success, 1 failure, 2 wrong usage. "chorale mirrors run" exits with 3 after an
-error that a restart wouldn't fix.
+error that a restart wouldn't fix. "chorale import" exits with 4 if the file is already imported.
 
 To begin, run "chorale dev". The guides are listed in docs/README.md, which is in the release
 archive and in the source code. The .deb and .rpm packages install it in /usr/share/doc/chorale.`

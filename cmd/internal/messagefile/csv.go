@@ -1,44 +1,32 @@
 package messagefile
 
 import (
-	"bytes"
-	"encoding/csv"
 	"encoding/json/jsontext"
 	"encoding/json/v2"
 	"errors"
 	"fmt"
 	"io"
-	"regexp"
 	"slices"
 	"strings"
-	"unicode"
-	"unicode/utf8"
 
 	"chorale/cmd/internal/cli"
-	"chorale/internal/message"
 )
 
 const (
 	// separators are those that a header is tried with.
 	separators = ",;\t|"
-	// maxRowBytes leaves room for the largest payload, with all its quotes doubled.
-	maxRowBytes = 2 * message.MaxRecordBytes
-	// maxCells is Excel's limit. Without one, a line of separators would take 40 times its size in memory.
-	maxCells = 16_384
+	// maxTitleRows is how far below a title the real header is looked for.
+	maxTitleRows = 10
 )
-
-// separatorLine can precede the header, to tell Excel the separator.
-var separatorLine = regexp.MustCompile(`^"?sep=([^\r\n])"?(?:[\r\n]|$)`)
-
-var errNotUTF8 = errors.New("invalid UTF-8: save the file as CSV UTF-8, or convert it with iconv")
 
 // table is a CSV or TSV file whose header is known. All its cells are text.
 type table struct {
 	Options
 	line   uint64   // of the header
-	header []string // without blanks around the names. Spreadsheets add empty columns, whose name is "".
+	header []string // without blanks around the names. Empty columns, and pandas' index, have the name "".
 	names  []string // the header without those
 	padded bool     // a blank follows each separator
+	quoted bool     // the header has quotes, so the file has quoting
 	chosen bool     // the user or the file has named the separator
 }
 
@@ -53,7 +41,8 @@ func openCSV(text text, o Options) (File, error) {
 	var widest table
 	var why error // widest doesn't fit
 	for _, separator := range candidates {
-		t := table{Options: Options{o.Topic, separator}, chosen: o.Separator != 0}
+		t := table{Options: o, chosen: o.Separator != 0}
+		t.Separator = separator
 		err := text.read(t.readHeader)
 		if err == nil {
 			err = t.checkHeader()
@@ -90,7 +79,7 @@ func (t *table) note() string {
 }
 
 func (t *table) readHeader(r io.Reader) error {
-	rows := newRows(r, t.Separator)
+	rows := newRows(r, t.Options)
 	cells, err := rows.next()
 	if err == io.EOF {
 		return errors.New("the file has only empty rows")
@@ -99,7 +88,7 @@ func (t *table) readHeader(r io.Reader) error {
 		return fmt.Errorf("line %d: %w", rows.first, err)
 	}
 
-	t.line = rows.first
+	t.line, t.quoted = rows.first, rows.quotes > 0
 	t.padded = t.Separator != '\t' && len(cells) > 1
 	for i, cell := range cells {
 		t.padded = t.padded && (i == 0 || strings.HasPrefix(cell, " "))
@@ -142,28 +131,29 @@ func (t *table) checkHeader() error {
 }
 
 func (t *table) read(r io.Reader, yield func(Entry, error) bool) error {
-	rows := newRows(r, t.Separator)
+	rows := newRows(r, t.Options)
 	if _, err := rows.next(); err != nil { // the header
 		return err
 	}
 	rows.csv.TrimLeadingSpace = t.padded
 
 	var reused record
-	for {
-		var e Entry
+	for number := 1; ; number++ {
 		cells, err := rows.next()
 		switch {
 		case err == io.EOF:
 			return nil
-		case err == nil && t.Separator == '\t' && !t.chosen && slices.ContainsFunc(cells, betweenDittoMarks):
-			return fmt.Errorf("line %d: a cell is only a quote, so the next rows would become its text: replace it. "+
-				`If it does begin a cell of several lines, add --separator $'\t'`, rows.first)
-		case err == nil:
-			e, err = t.entry(cells, &reused)
-		case err != errNotUTF8: // after a stray quote, nobody knows where the next row begins
+		case err != nil: // after a stray quote, nobody knows where the next row begins
 			return fmt.Errorf("line %d: %w", rows.first, err)
+		case t.Quoting == "" && !t.quoted && rows.ambiguous(cells, len(t.header)):
+			return fmt.Errorf("line %d: the quotes could enclose a cell, or be text: add --quoting csv for the first, "+
+				"or --quoting none for a file without quoting", rows.first)
+		case number <= maxTitleRows && !t.repeatsHeader(cells) && t.couldBeHeader(cells):
+			return fmt.Errorf("line %d could be the header as well as line %d: remove the title above it. "+
+				"If it is data, rename the column whose name it contains", rows.first, t.line)
 		}
 
+		e, err := t.entry(cells, &reused)
 		e.Number = rows.first
 		if !yield(e, Malformed(e.Number, err)) {
 			return nil
@@ -171,41 +161,54 @@ func (t *table) read(r io.Reader, yield func(Entry, error) bool) error {
 	}
 }
 
-// betweenDittoMarks reports whether a quoted cell could also be the rows between two cells that are only a quote.
-// Many programs write TSV without quoting.
-func betweenDittoMarks(cell string) bool {
-	const ends = "\t\r\n"
-	return strings.Contains(cell, "\n") && strings.Contains(cell, "\t") &&
-		strings.IndexByte(ends, cell[0]) >= 0 && strings.IndexByte(ends, cell[len(cell)-1]) >= 0
+func (t *table) repeatsHeader(cells []string) bool {
+	return slices.EqualFunc(cells, t.header, func(cell, name string) bool {
+		return strings.EqualFold(strings.TrimSpace(cell), name)
+	})
+}
+
+// couldBeHeader reports whether a row names the needed columns. With a template such as bank/{account}, the title
+// "Account,March" passes for a header, and only the real one below it shows that it isn't.
+func (t *table) couldBeHeader(cells []string) bool {
+	if len(cells) == 1 { // a title of one cell doesn't tell the separator
+		cells = strings.FieldsFunc(cells[0], func(r rune) bool { return strings.ContainsRune(separators, r) })
+	}
+	var names []string
+	for _, cell := range cells {
+		names = append(names, strings.TrimSpace(cell))
+	}
+
+	if t.Topic == nil {
+		return checkMessageColumns(names, "payload_base64") == nil
+	}
+	return len(t.Topic.fields) > 0 && t.Topic.checkFields(names) == nil
 }
 
 func (t *table) entry(cells []string, r *record) (Entry, error) {
-	named := make([]string, 0, len(t.names))
+	switch {
+	case len(cells) != len(t.header):
+		return Entry{}, fmt.Errorf("the row has %s, but the header in line %d has %d: quote a cell that contains %q, "+
+			"and write empty cells, too. %s",
+			cli.Plural(uint64(len(cells)), "cell"), t.line, len(t.header), t.Separator, wantHeader)
+	case t.repeatsHeader(cells):
+		return Entry{}, errors.New("this row repeats the header: remove it")
+	}
 	for i, cell := range cells {
-		switch {
-		case i < len(t.header) && t.header[i] != "":
-			named = append(named, cell)
-		case i == 0 && cell != "":
-			return Entry{}, fmt.Errorf("column 1 has no name in line %d: name it, or remove it, as pandas does with "+
-				"index=False. %s", t.line, wantHeader)
-		case cell != "":
-			return Entry{}, fmt.Errorf("column %d has the value %.40q, but no name in line %d: name the column, "+
-				"or quote a cell that contains %q. %s", i+1, cell, t.line, t.Separator, wantHeader)
+		if i > 0 && t.header[i] == "" && cell != "" { // the first column can be pandas' index
+			return Entry{}, fmt.Errorf("column %d has the value %.40q, but no name in line %d: name the column. %s",
+				i+1, cell, t.line, wantHeader)
 		}
 	}
-
-	switch {
-	case len(named) < len(t.names):
-		return Entry{}, fmt.Errorf("the row ends before the column %.80q: complete it, or remove it", t.names[len(named)])
-	case slices.EqualFunc(named, t.names, strings.EqualFold):
-		return Entry{}, errors.New("this row repeats the header: remove it")
-	case t.Topic == nil:
-		return t.message(named)
+	if t.Topic == nil {
+		return t.message(cells)
 	}
 
 	r.reset()
-	for i, cell := range named {
-		err := r.add(t.names[i], func(b []byte) ([]byte, error) { return jsontext.AppendQuote(b, cell) })
+	for i, cell := range cells {
+		if t.header[i] == "" && cell == "" {
+			continue
+		}
+		err := r.add(t.header[i], func(b []byte) ([]byte, error) { return jsontext.AppendQuote(b, cell) })
 		if err != nil {
 			return Entry{}, err
 		}
@@ -213,10 +216,10 @@ func (t *table) entry(cells []string, r *record) (Entry, error) {
 	return t.Topic.entry(r)
 }
 
-// message returns the message in the cells of the named columns.
+// message returns the message in a row.
 func (t *table) message(cells []string) (Entry, error) {
 	cell := func(name string) string {
-		if i := find(t.names, name); i >= 0 {
+		if i := find(t.header, name); i >= 0 {
 			return cells[i]
 		}
 		return ""
@@ -236,114 +239,4 @@ func (t *table) message(cells []string) (Entry, error) {
 		return Entry{}, err
 	}
 	return j.entry()
-}
-
-// rows reads the rows of a table. It hands the library one line at a time, so that it can limit the size of a row.
-type rows struct {
-	csv   *csv.Reader
-	lines *cli.LineReader
-
-	line           []byte // the last one
-	buffer, unread []byte // that line with its end, and what the library hasn't read of it
-	first          uint64 // the line in which the row begins
-	bytes, cells   int    // of the row so far
-	quoted         bool   // the row so far ends within quotes
-}
-
-func newRows(r io.Reader, separator rune) *rows {
-	rs := &rows{lines: cli.NewLineReader(r, maxRowBytes)}
-	rs.csv = csv.NewReader(rs)
-	rs.csv.Comma, rs.csv.FieldsPerRecord, rs.csv.ReuseRecord = separator, -1, true
-	return rs
-}
-
-// next returns the next row that isn't empty.
-func (r *rows) next() ([]string, error) {
-	for {
-		r.bytes, r.cells, r.quoted = 0, 0, false
-		cells, err := r.csv.Read()
-		// A quote within a cell means nothing, as in 5" or {"id": 1}. The library's LazyQuotes would allow that too, but
-		// would also let a quote that is never closed swallow the following rows.
-		if errors.Is(err, csv.ErrBareQuote) && r.first == r.lines.Number {
-			cells = r.splitLine()
-			if !slices.ContainsFunc(cells, func(c string) bool { return strings.HasPrefix(strings.TrimSpace(c), `"`) }) {
-				err = nil
-			}
-		}
-
-		switch {
-		case errors.As(err, new(*csv.ParseError)):
-			return nil, errors.New("a quote isn't closed, or is misplaced: put the whole cell in quotes, " +
-				"and double the quotes within it")
-		case err != nil:
-			return nil, err
-		case slices.ContainsFunc(cells, func(c string) bool { return !utf8.ValidString(c) }):
-			return nil, errNotUTF8
-		case slices.ContainsFunc(cells, func(c string) bool { return strings.TrimSpace(c) != "" }):
-			return cells, nil
-		}
-	}
-}
-
-// splitLine returns the cells of the last line, without regard to quotes.
-func (r *rows) splitLine() []string {
-	cells := strings.Split(strings.TrimRight(string(r.line), "\r"), string(r.csv.Comma))
-	if r.csv.TrimLeadingSpace {
-		for i := range cells {
-			cells[i] = strings.TrimLeftFunc(cells[i], unicode.IsSpace)
-		}
-	}
-	return cells
-}
-
-// Read is for the library.
-func (r *rows) Read(p []byte) (int, error) {
-	for len(r.unread) == 0 {
-		begins := r.bytes == 0
-		line, err := r.lines.Next()
-		if begins {
-			r.first, line = r.lines.Number, trimMark(line)
-		}
-		if err != nil {
-			return 0, err
-		}
-		if begins && (isBlank(line) || (r.first == 1 && separatorLine.Match(line))) {
-			continue
-		}
-
-		if err := r.count(line); err != nil {
-			return 0, err
-		}
-
-		end := "\n"
-		if r.quoted && r.lines.HadCR { // this CR belongs to a cell, and the library removes one
-			end = "\r\r\n"
-		}
-		r.line = line
-		r.buffer = append(append(r.buffer[:0], line...), end...)
-		r.unread = r.buffer
-	}
-
-	n := copy(p, r.unread)
-	r.unread = r.unread[n:]
-	return n, nil
-}
-
-// count adds a line to the size of the row.
-func (r *rows) count(line []byte) error {
-	r.bytes += len(line) + 1
-	separator := []byte(string(r.csv.Comma))
-	for part := range bytes.SplitSeq(line, []byte(`"`)) {
-		if !r.quoted {
-			r.cells += bytes.Count(part, separator)
-		}
-		r.quoted = !r.quoted
-	}
-	r.quoted = !r.quoted // no quote follows the last part
-
-	if r.bytes > maxRowBytes || r.cells >= maxCells {
-		return fmt.Errorf("a row can have at most %s and %d cells: check that each quote is closed",
-			message.Size(maxRowBytes), maxCells)
-	}
-	return nil
 }

@@ -23,6 +23,8 @@ import (
 	"chorale/internal/topic"
 	"chorale/internal/tsv"
 
+	"golang.org/x/text/encoding"
+	"golang.org/x/text/encoding/unicode"
 	"golang.org/x/text/transform"
 )
 
@@ -41,6 +43,23 @@ type Entries = iter.Seq2[Entry, error]
 type Options struct {
 	Topic     *Template // if it isn't nil, the file has records
 	Separator rune      // of CSV; 0 takes it from the header
+
+	// Quoting is QuotingCSV or QuotingNone. "" is like QuotingCSV, but refuses a row that makes sense in both ways.
+	Quoting string
+	// Encoding is that of text without a byte order mark. nil means UTF-8.
+	Encoding encoding.Encoding
+}
+
+var errEncoding = errors.New("the text isn't valid in its encoding, which is UTF-8 by default: name the right one, " +
+	"as in --encoding windows-1252, or save the file as UTF-8")
+
+// checkEncoding fails for invalid text. That ends an import, because even the valid lines can be misread.
+func (o Options) checkEncoding(text []byte) error {
+	replaced := o.Encoding != nil && bytes.Contains(text, []byte("\ufffd")) // that is how a decoder reports it
+	if replaced || !utf8.Valid(text) {
+		return errEncoding
+	}
+	return nil
 }
 
 // File is a file whose format is known.
@@ -75,7 +94,7 @@ var (
 
 // Open recognizes the format of a file by its content. Text can be compressed with gzip or zstd.
 func Open(r *io.SectionReader, o Options) (File, error) {
-	text := text{r: r}
+	text := text{r: r, encoding: o.Encoding}
 	head, err := text.head()
 	if err != nil {
 		return File{}, err
@@ -90,7 +109,7 @@ func Open(r *io.SectionReader, o Options) (File, error) {
 	case bzip2OrXZ.Match(head):
 		return File{}, errors.New("this is compressed with bzip2 or xz: unpack it first")
 	case bytes.IndexByte(head[:min(len(head), 2)], 0) >= 0:
-		return File{}, errors.New("this is binary data, or UTF-16 without a byte order mark: save it as UTF-8")
+		return File{}, errors.New("this is binary data, or UTF-16 without a byte order mark: try --encoding utf-16le")
 	case textOutput.Match(head):
 		return File{}, errTextOutput
 	case kcatOutput.Match(head) && o.Topic == nil:
@@ -116,8 +135,9 @@ func Open(r *io.SectionReader, o Options) (File, error) {
 
 // text is a file with text, which can be compressed.
 type text struct {
-	r      *io.SectionReader
-	crOnly bool // the first line ends with CR alone
+	r        *io.SectionReader
+	encoding encoding.Encoding // or nil
+	crOnly   bool              // the first line ends with CR alone
 }
 
 // read calls f with the text as UTF-8.
@@ -128,7 +148,12 @@ func (t text) read(f func(io.Reader) error) error {
 	}
 	defer plain.Close()
 
-	decoded := textfile.Decode(plain)
+	var decoded io.Reader
+	if t.encoding == nil {
+		decoded = textfile.Decode(plain)
+	} else {
+		decoded = transform.NewReader(plain, unicode.BOMOverride(t.encoding.NewDecoder()))
+	}
 	if t.crOnly {
 		decoded = transform.NewReader(decoded, crToLF{})
 	}

@@ -18,7 +18,10 @@ import (
 
 // read describes the entries of a file, and its errors. With the template "", the file has messages.
 func read(t *testing.T, file io.ReaderAt, size int, template string, separator rune) string {
-	o := Options{Separator: separator}
+	return readWith(t, file, size, template, Options{Separator: separator})
+}
+
+func readWith(t *testing.T, file io.ReaderAt, size int, template string, o Options) string {
 	if template != "" {
 		var err error
 		o.Topic, err = ParseTemplate(template)
@@ -69,10 +72,10 @@ func TestMessagesInEachFormat(t *testing.T) {
 		strings.ReplaceAll(objects, `{"t`, "{\n  \"t"),
 		"[\n" + strings.Replace(objects, "}\n", "},\n", 2) + "]\n",
 		"topic,payload\na/Zoë,\"{\"\"n\"\": 1}\"\nb,\nc,007\n",
-		"topic\tpayload\na/Zoë\t{\"n\": 1}\nb\t\nc\t007\n",
+		"topic\tpayload\na/Zoë\t\"{\"\"n\"\": 1}\"\nb\t\nc\t007\n",
 		"topic, payload\na/Zoë, \"{\"\"n\"\": 1}\"\nb, \nc, 007\n",
-		";;\n\"PAYLOAD\";\"Topic \";\n\"{\"\"n\"\": 1}\";\"a/Zoë\";\n;;\n\"\";b;\n007;c\n",
-		"topic|payload|payload_base64\na/Zoë|{\"n\": 1}|\nb||\nc||MDA3\n",
+		";;\n\"PAYLOAD\";\"Topic \";\n\"{\"\"n\"\": 1}\";\"a/Zoë\";\n;;\n\"\";b;\n007;c;\n",
+		"topic|payload|payload_base64\na/Zoë|\"{\"\"n\"\": 1}\"|\nb||\nc||MDA3\n",
 	} {
 		for _, text := range saved(clean) {
 			if got := readText(t, text, ""); got != want {
@@ -85,11 +88,16 @@ func TestMessagesInEachFormat(t *testing.T) {
 func TestRecords(t *testing.T) {
 	for _, c := range []struct{ text, want string }{
 		{"sep=;\nID;Sum, EUR\n007;1,50\n", `a/007={"ID":"007","Sum, EUR":"1,50"}`},
-		{"id,note\n1/2,\"two\n\nlines\"\n*,5\"\n",
+		{"id,note\n1/2,\"two\n\nlines\"\n*,\"5\"\"\"\n",
 			`a/1%2F2={"id":"1/2","note":"two\n\nlines"}|a/%2A={"id":"*","note":"5\""}`},
-		{"id,note\r\n1,\"a\r\n\r\nb\nc\"\r\n2,5\"\r\n", `a/1={"id":"1","note":"a\r\n\r\nb\nc"}|a/2={"id":"2","note":"5\""}`},
-		{"id,note\r\r\n1,\"a\r\nb\"\r\r\n\r\r\n2,5\"\r\r\n", `a/1={"id":"1","note":"a\r\nb"}|a/2={"id":"2","note":"5\""}`},
-		{"note, id\n5\", 1\n", `a/1={"note":"5\"","id":"1"}`},
+		{"id,note\r\n1,\"a\r\n\r\nb\nc\"\r\n2,5\r\n", `a/1={"id":"1","note":"a\r\n\r\nb\nc"}|a/2={"id":"2","note":"5"}`},
+		{"id,note\r\r\n1,\"a\r\nb\"\r\r\n\r\r\n2,5\r\r\n", `a/1={"id":"1","note":"a\r\nb"}|a/2={"id":"2","note":"5"}`},
+		{"note, id\n5, 1\n", `a/1={"note":"5","id":"1"}`},
+		{",id\n0,7\nx,8\n", `a/7={"":"0","id":"7"}|a/8={"":"x","id":"8"}`},
+		{",id,\n,7,\n", `a/7={"id":"7"}`},
+		{"\"id\"\t\"v\"\n\"1\"\t\"x\"\n", `a/1={"id":"1","v":"x"}`},
+		{"id,Time\n1,2020-01-02T03:04:05Z\n", `a/1={"id":"1","Time":"2020-01-02T03:04:05Z"} [] 2020-01-02T03:04:05Z`},
+		{`{"id": 1, "time": 12}`, `a/1={"id":1,"time":12}`},
 		{"id\n1\n", `a/1={"id":"1"}`},
 		{"id\nZoe\u0308\n", "a/Zo\u00eb={\"id\":\"Zoe\u0308\"}"},
 		{`[{"id": "\u1112\u1161/\u212a"}]`, "a/\ud558%2FK=" + `{"id":"\u1112\u1161/\u212a"}`},
@@ -122,19 +130,21 @@ func TestRefusals(t *testing.T) {
 		{"Owner's name,n\n1,2\n", "", `only "Owner's name" "n". To store each row`},
 		{"Owner's name,n\n1,2\n", "", "--topic 'data/{account}'"},
 		{"id;n\n1;2\n", "a/{name}", `there is only "id" "n"`},
-		{",id\n0,1\n", "a/{id}", "index=False"},
+		{"ID,May\nid,n\n1,2\n", "a/{id}", "refused: line 2 could be the header"},
+		{"ID\nMay\n\nn; id\n1;2\n", "a/{id}", "refused: line 4 could be the header"},
+		{"Topic,Payload,May\ntopic,time,payload\na,,1\n", "", "refused: line 2 could be the header"},
+		{"id,,n\n1,2,3\n", "a", "malformed line 2: column 2 has the value"},
 		{"id,n,n\n1,2,3\n", "a", "two columns"},
-		{"id,n\n\n1,2,3\n", "a", "malformed line 3: column 3"},
-		{"id,n\n1\n", "a", `malformed line 2: the row ends before the column "n"`},
+		{"id,n\n\n1,2,3\n", "a", "malformed line 3: the row has 3 cells, but the header in line 1 has 2"},
+		{"id,sum,note\n1,2,50,\n", "a", "malformed line 2: the row has 4 cells"},
+		{"id,sum,note,\n1,2,50,,\n", "a", "malformed line 2: the row has 5 cells"},
+		{"id,n\n1\n", "a", "malformed line 2: the row has 1 cell,"},
 		{"id,n\n1,2\nid,n\n", "a", "malformed line 3: this row repeats"},
 		{"id,n\n1,\"2\n3,4\n", "a", "refused: line 2: a quote isn't closed"},
 		{"id,n\n\"1,2\",3\"\n", "a", "refused: line 2: a quote"},
-		{"id,n\n1,caf\xe9\n", "a", "malformed line 2: invalid UTF-8"},
-		{"id,n\r1,caf\xe9\r", "a", "malformed line 2: invalid UTF-8"},
 		{"id,n\n1 ,2\n", "a/{id}", "remove the blanks"},
 		{"id,n\n,2\n", "a/{id}", "is empty"},
 		{"i\x00d\x00", "a", "UTF-16 without"},
-		{"id\tv\n1\t\"\n2\t\"\n3\tx\n", "a", "refused: line 2: a cell is only a quote"},
 		{"[1,2]\n[3,4]\n", "a", "no JSON object"},
 		{"[[1,2],\n[3,4]]\n", "a", "no JSON object"},
 		{"BZh91AY&SY\xff", "a", "bzip2"},
@@ -149,7 +159,7 @@ func TestRefusals(t *testing.T) {
 		{`{"Id": 1, "ID": 2}`, "a/{id}", `needs the field "id"`},
 		{`{"id": 1, "id": 2}`, "a", "twice"},
 		{`{"id": "\udce9"}`, "a", "half of a character"},
-		{"[{\"id\": \"\xe9\"}, 7, {}]", "a", "malformed line 2: this is no JSON object"},
+		{"[{\"id\": 1, \"id\": 2}, 7, {}]", "a", "malformed line 2: this is no JSON object"},
 		{`[{"id": 1}, {"id": 2}`, "a", "refused: record 3: invalid JSON"},
 		{`{"topic": "a", "payload": "1", "payload": "2"}`, "", "twice"},
 		{`{"topic": "a", "payload": "1", "payload_base64": "Mg=="}`, "", "they differ"},
@@ -223,7 +233,7 @@ func TestManyPartsTakeLittleMemory(t *testing.T) {
 	for text, want := range map[string]string{
 		`{"topic":"a","payload":"","headers":[` + strings.Repeat("{},", 1e6) + "{}]}":                     "key is missing",
 		`{"topic":"a","payload":"","headers":[` + strings.Repeat(`{"key":"k","value":""},`, 2e5) + "{}]}": "too many",
-		"topic,payload\n" + strings.Repeat(",", 3e6):                                                      "16384 cells",
+		"topic,payload\n" + strings.Repeat(",", 3e6):                                                      "separators",
 	} {
 		var before, after runtime.MemStats
 		runtime.ReadMemStats(&before)

@@ -208,7 +208,7 @@ func (o Options) readJSONLines(r io.Reader, yield func(Entry, error) bool) error
 		if err == io.EOF {
 			return nil
 		}
-		if err != nil {
+		if err := cmp.Or(err, o.checkEncoding(line)); err != nil {
 			return fmt.Errorf("line %d: %w", lines.Number, err)
 		}
 
@@ -232,7 +232,7 @@ func isBlank(line []byte) bool { return len(bytes.TrimSpace(line)) == 0 }
 // readJSONValues reads arrays of objects, or objects that take several lines each.
 func (o Options) readJSONValues(r io.Reader, yield func(Entry, error) bool) error {
 	limited := &io.LimitedReader{R: r}
-	// parseJSON checks these rules. So breaking one makes a record malformed, and the next one can still be read.
+	// These rules are checked below, with better errors. After a repeated name, the next record can still be read.
 	d := jsontext.NewDecoder(limited, jsontext.AllowInvalidUTF8(true), jsontext.AllowDuplicateNames(true))
 
 	var reused record
@@ -246,6 +246,8 @@ func (o Options) readJSONValues(r io.Reader, yield func(Entry, error) bool) erro
 			return nil
 		case err != nil:
 			return fmt.Errorf("record %d: %w", number, explainJSON(nil, err))
+		case o.checkEncoding(text) != nil:
+			return fmt.Errorf("record %d: %w", number, errEncoding)
 		}
 
 		e, err := o.parseJSON(text, &reused)

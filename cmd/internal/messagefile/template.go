@@ -78,6 +78,11 @@ func (t *Template) entry(r *record) (e Entry, err error) {
 	if err != nil {
 		return e, err
 	}
+
+	if i := find(r.names, "time"); i >= 0 && r.values[i].Kind() == '"' { // a number has no unit
+		time, _ := jsontext.AppendUnquote(nil, r.values[i]) // it is valid
+		e.Time = string(time)
+	}
 	return e, check(e.Message)
 }
 
