@@ -103,6 +103,7 @@ func TestImportWithEncoding(t *testing.T) {
 	r.importsText(file, "^exit 1.*line 3: .*--encoding.*Nothing was imported\n$", template, "--skip-bad")
 	r.importsText(file, "^exit 2.*--encoding", template, "--encoding=ansi-ish")
 	r.importsText(file, "^exit 0: 2 messages stored", template, "--encoding=windows-1252")
+	r.importsText(file, "^exit 4", template, "--encoding=CP1252")
 	r.wantPayloads("a/**", `{"id":"1","city":"Bern"} {"id":"2","city":"Zürich"}`)
 }
 

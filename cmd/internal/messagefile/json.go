@@ -168,7 +168,8 @@ func explainJSON(text []byte, err error) error {
 		if errors.Is(err, jsontext.ErrDuplicateName) {
 			return fmt.Errorf("the field %.80q is there twice: remove one", syntax.JSONPointer.LastToken())
 		}
-		return fmt.Errorf("invalid JSON after %d bytes: %w", syntax.ByteOffset, syntax.Err)
+		return fmt.Errorf("invalid JSON after %d bytes: %w. Repair it, and remove any NaN, comment or trailing comma",
+			syntax.ByteOffset, syntax.Err)
 	}
 
 	wrong, ok := errors.AsType[*json.SemanticError](err)

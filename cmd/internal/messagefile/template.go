@@ -88,13 +88,14 @@ func (t *Template) entry(r *record) (e Entry, err error) {
 
 // fill returns the topic of a record.
 func (t *Template) fill(r *record) (string, error) {
-	if err := t.checkFields(r.names); err != nil {
-		return "", err
-	}
-
 	name := t.texts[0]
 	for i, field := range t.fields {
-		value := r.values[find(r.names, field)]
+		index := find(r.names, field)
+		if index < 0 {
+			return "", t.checkFields(r.names)
+		}
+
+		value := r.values[index]
 		switch value.Kind() {
 		case '{', '[', 'n':
 			return "", fmt.Errorf("the field %q is %.40s, but --topic needs a text or a number", field, value)
