@@ -31,7 +31,8 @@ const (
 // separatorLine can precede the header, to tell Excel the separator.
 var separatorLine = regexp.MustCompile(`^"?sep=([^\r\n])"?(?:[\r\n]|$)`)
 
-var errQuote = errors.New("a quote isn't closed, or is within a cell. If the file has no quoting, add --quoting none. " +
+var errQuote = errors.New("a quote isn't closed, or is within a cell. " +
+	"If the file has no quoting, add --quoting none. " +
 	`Otherwise put the whole cell in quotes, and double the quotes within it, as Spark does with escape='"'`)
 
 // rows reads the rows of a table with encoding/csv. It hands the library one line at a time, because the library has no
