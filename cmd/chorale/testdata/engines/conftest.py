@@ -17,17 +17,17 @@ def cluster() -> Iterator[Cluster]:
 
 @pytest.fixture(scope="module")
 def command(cluster: Cluster) -> Callable[..., str]:
-    """Return a function that runs chorale with its arguments, expects success, and returns stderr."""
+    """Return a function that runs chorale with its arguments, checks whether it fails, and returns stderr."""
     environment = {name: value for name, value in os.environ.items() if not name.startswith("CHORALE_")}
     environment.update(
         CHORALE_ADDR=cluster.grpc_addresses[0], CHORALE_TOKEN=cluster.token, CHORALE_TLS_CA=cluster.tls_ca
     )
 
-    def run(*arguments: str | os.PathLike[str]) -> str:
+    def run(*arguments: str | os.PathLike[str], fails: bool = False) -> str:
         done = subprocess.run(
             [os.environ["CHORALE_BINARY"], *arguments], env=environment, capture_output=True, text=True
         )
-        assert done.returncode == 0, done.stderr
+        assert bool(done.returncode) == fails, done.stderr
         return done.stderr
 
     return run

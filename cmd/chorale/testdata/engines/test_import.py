@@ -162,6 +162,21 @@ def test_records_with_all_types(imported: Import) -> None:
     )
 
 
+def test_advice_for_a_folder(cluster: Cluster, command: Callable[..., str], tmp_path: Path) -> None:
+    """The statement in the refusal makes a file with the values that are only in the paths."""
+    rows = [{"id": i, "shop": shop} for i, shop in enumerate(["007", None, "a/b c"])]
+    folder = tmp_path / "Zoë's [sales].parquet"
+    pq.write_to_dataset(pa.Table.from_pylist(rows), folder, partition_cols=["shop"])
+
+    refusals = [command("import", path, "--topic", "sales", fails=True) for path in [folder, *folder.glob("*/*")]]
+    (statement,) = {refusal.splitlines()[1] for refusal in refusals}
+    duckdb.execute(statement)
+    command("import", tmp_path / "Zoë's [sales]-merged.parquet", "--topic", "sales")
+    with cluster.client() as client:
+        got = [json.loads(m.payload) for m in client.subscribe("sales", start=after_seq(0), until_tip=True)]
+    assert sorted(got, key=lambda row: row["id"]) == rows
+
+
 TEXT_FORMATS = [(engine, suffix) for engine in ENGINES for suffix in [".csv", ".tsv", ".jsonl", ".json"]]
 
 
