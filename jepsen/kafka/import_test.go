@@ -102,7 +102,7 @@ func testTransactions(r *rig) {
 		return p.says(`hasn't reached Kafka's end offsets: the open transaction "billing-1" holds back`)
 	})
 
-	waiting := r.start("payments", "--timeout", patience.String())
+	waiting := r.start("payments")
 	r.until("the import says why it waits", func() error { return waiting.says(`waiting for Kafka: .*"billing-1"`) })
 	must.OK(r, producer.EndTransaction(r.Context(), kgo.TryAbort))
 	must.OK(r, waiting.Wait())
@@ -219,11 +219,15 @@ func testKills(r *rig) {
 	awaitProgress()
 	r.until("the import shows its lag", func() error { return follower.says(`lag: [\d,]+ offsets?; complete up to`) })
 
+	follower.forgetOutput() // a busy broker can have made it wait before
 	r.broker.Kill()
 	r.until("the import misses Kafka", func() error { return follower.says("waiting for Kafka") })
-	if lag, err := metric(metrics, "lag_seconds"); lag < 1 {
-		r.Errorf("the lag is %v s after a wait of 2 s: %v", lag, err)
-	}
+	r.until("its lag grows", func() error {
+		if lag, err := metric(metrics, "lag_seconds"); lag < 2 {
+			return errors.Join(err, fmt.Errorf("it is %v s", lag))
+		}
+		return nil
+	})
 	must.OK(r, r.broker.Start(r.Context()))
 	awaitProgress()
 
@@ -244,7 +248,9 @@ func testKills(r *rig) {
 		return nil
 	})
 	must.OK(r, follower.Process.Signal(syscall.SIGTERM))
-	must.OK(r, follower.Wait())
+	if err := follower.Wait(); err != nil {
+		r.Fatalf("the import has ended with %v: %s", err, follower.output)
+	}
 	r.until("the last import succeeds", func() error { return r.start("events").Wait() })
 	r.compare(history)
 }

@@ -39,7 +39,8 @@ func startBroker(t *testing.T, jvmFlags []string) *kafkabroker.Broker {
 		t.Skip("run make suite NAME=kafka")
 	}
 	broker, err := kafkabroker.New(t.TempDir(),
-		"log.retention.ms=-1", "log.cleaner.backoff.ms=300", "log.cleaner.dedupe.buffer.size=8388608")
+		"log.retention.ms=-1", "log.cleaner.backoff.ms=300", "log.cleaner.dedupe.buffer.size=8388608",
+		fmt.Sprint("initial.broker.registration.timeout.ms=", patience.Milliseconds()))
 	must.OK(t, err)
 	broker.Flags = jvmFlags
 
@@ -263,6 +264,12 @@ func (p *process) says(pattern string) error {
 	return nil
 }
 
+func (p *process) forgetOutput() {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.output = nil
+}
+
 func (p *process) kill() {
 	_ = p.Process.Kill() // it may have exited
 	_ = p.Wait()
@@ -273,7 +280,9 @@ func (r *rig) start(args ...string) *process {
 	for _, n := range r.cluster.Nodes {
 		addresses = append(addresses, n.API)
 	}
-	args = append([]string{"import", "--kafka", r.broker.Address, "--topic", r.subtree + "/{topic}/{key}"}, args...)
+	args = append([]string{
+		"import", "--kafka", r.broker.Address, "--topic", r.subtree + "/{topic}/{key}", "--timeout", patience.String(),
+	}, args...)
 
 	p := &process{Cmd: r.cluster.Command(r.Context(), r.cluster.Nodes[0], r.token, args...)}
 	p.Args = append(p.Args, "--addr", strings.Join(addresses, ","))
