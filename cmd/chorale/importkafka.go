@@ -39,7 +39,7 @@ func (k *kafkaFlags) addTo(cmd *cobra.Command) {
 	f.StringSliceVar(&c.Brokers, "kafka", nil, "import Kafka topics from the `brokers` at host:port,...")
 	f.StringVar(&o.Checkpoints, "checkpoints", "imports/kafka", "save Kafka's offsets below `topic`")
 	f.BoolVar(&o.Follow, "follow", false, "keep importing new Kafka records")
-	f.BoolVar(&o.AllowGaps, "allow-gaps", false, "continue if Kafka has deleted records before their import")
+	f.BoolVar(&o.AllowGaps, "allow-gaps", false, "accept missing Kafka records, or their unknown order")
 	f.StringVar(&k.metricsAddr, "metrics-addr", "", "with --kafka, serve /metrics at this `host:port`")
 
 	f.StringVar(&c.TLS.CA, "kafka-tls-ca", "", "use TLS, with the brokers' CA in `file`, or \"system\"")
@@ -97,7 +97,7 @@ func (p *importCmd) runKafka(cmd *cobra.Command, c *client.Client, topics []stri
 	if err != nil {
 		return err
 	}
-	brokers, err := p.kafka.connection.Client()
+	brokers, err := p.kafka.connection.Client(p.timeout)
 	if err != nil {
 		return &cli.UsageError{Err: err}
 	}

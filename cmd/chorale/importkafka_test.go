@@ -62,7 +62,7 @@ func TestImportKafkaWithTLSAndSASL(t *testing.T) {
 	defer brokers.Close()
 	producer := must.Get(kafka.Connection{
 		Brokers: brokers.ListenAddrs(), TLS: files, SASL: "plain", User: "ann", Password: "secret",
-	}.Client())
+	}.Client(time.Minute))
 	defer producer.Close()
 
 	imports := func(want string, flags ...string) {

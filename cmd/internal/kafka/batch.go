@@ -57,6 +57,9 @@ func (im *Import) add(ctx context.Context, p *partition, r *record) error {
 		b.counts.Respelled++
 	}
 	m.Topic = name
+	if r.key != nil && strings.Contains(string(im.Template), "{key}") {
+		im.keys.note(p, r, name)
+	}
 
 	b.messages = append(b.messages, m)
 	b.bytes += size
@@ -112,7 +115,7 @@ func (im *Import) send(ctx context.Context) error {
 
 	b := im.pending
 	for _, s := range im.reader.sources {
-		checkpoint, err := encodeCheckpoint(s, im.Template)
+		checkpoint, err := im.encodeCheckpoint(s)
 		switch {
 		case err != nil:
 			return err

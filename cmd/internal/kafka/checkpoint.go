@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"time"
 
 	"chorale/client"
 	"chorale/client/admin"
@@ -19,6 +20,8 @@ type checkpoint struct {
 	Template   Template            `json:"template"`
 	TopicID    []byte              `json:"topic_id,omitempty"`
 	Partitions map[int32]*progress `json:"partitions"`
+	CaughtUp   time.Time           `json:"caught_up,omitzero"`
+	Doubts     doubts              `json:"doubts,omitzero"`
 }
 
 // progress says how far a partition is stored.
@@ -34,8 +37,14 @@ type progress struct {
 }
 
 // encodeCheckpoint returns a checkpoint with the current positions of a source.
-func encodeCheckpoint(s *source, t Template) ([]byte, error) {
-	c := checkpoint{Template: t, TopicID: s.id[:], Partitions: map[int32]*progress{}}
+func (im *Import) encodeCheckpoint(s *source) ([]byte, error) {
+	c := checkpoint{Template: im.Template, TopicID: s.id[:], Partitions: map[int32]*progress{}, CaughtUp: s.caughtUp}
+	if im.Follow { // otherwise an idle topic would get a checkpoint each second
+		c.CaughtUp = c.CaughtUp.Truncate(time.Minute)
+	}
+	if s.doubts.Keys > 0 && !im.AllowGaps {
+		c.Doubts = s.doubts
+	}
 	for number, p := range s.partitions {
 		c.Partitions[number] = &progress{Next: new(p.position())}
 	}
@@ -92,7 +101,7 @@ func (im *Import) restore(ctx context.Context, s *source) error {
 	if err != nil {
 		return err
 	}
-	s.checkpointSeq = last.Seq()
+	s.checkpointSeq, s.caughtUp, s.doubts = last.Seq(), c.CaughtUp, c.Doubts
 	copy(s.id[:], c.TopicID)
 	for number, p := range c.Partitions {
 		im.reader.addPartition(s, number, *p.Next)

@@ -3,8 +3,10 @@ package kafka
 import (
 	"cmp"
 	"context"
+	"crypto/tls"
 	"errors"
 	"fmt"
+	"net"
 	"os"
 	"strings"
 	"time"
@@ -33,21 +35,19 @@ type Connection struct {
 	PasswordFile   string // replaces Password; it is read for each connection, so a token can be renewed
 }
 
-// Client returns a client for the brokers. It doesn't connect yet, so an error means that c is invalid.
-func (c Connection) Client() (*kgo.Client, error) {
+// Client returns a client for the brokers. A request fails if its broker sends nothing for the duration of silence.
+// The client doesn't connect yet, so an error means that c is invalid.
+func (c Connection) Client(silence time.Duration) (*kgo.Client, error) {
+	dial, err := c.dialer(silence)
+	if err != nil {
+		return nil, err
+	}
+
 	// The import repeats a failed request itself, because it must tell the user why it waits.
 	options := []kgo.Opt{
 		kgo.SeedBrokers(c.Brokers...), kgo.ClientID("chorale-import"), kgo.DisableClientMetrics(),
 		kgo.RequestRetries(2), kgo.MetadataMinAge(100 * time.Millisecond),
-	}
-
-	if c.TLS != (certs.Files{}) {
-		c.TLS.CA = cmp.Or(c.TLS.CA, certs.SystemRoots)
-		config, err := c.TLS.ClientConfig()
-		if err != nil {
-			return nil, err
-		}
-		options = append(options, kgo.DialTLSConfig(config))
+		kgo.Dialer(dial), kgo.RequestTimeoutOverhead(15 * time.Minute), // the most that franz-go allows
 	}
 
 	if c.SASL != "" || c.User != "" || c.Password != "" || c.PasswordFile != "" {
@@ -58,6 +58,41 @@ func (c Connection) Client() (*kgo.Client, error) {
 		options = append(options, kgo.SASL(mechanism))
 	}
 	return kgo.NewClient(options...)
+}
+
+func (c Connection) dialer(silence time.Duration) (func(context.Context, string, string) (net.Conn, error), error) {
+	tcp := &net.Dialer{Timeout: silence}
+	dial := tcp.DialContext
+	if c.TLS != (certs.Files{}) {
+		c.TLS.CA = cmp.Or(c.TLS.CA, certs.SystemRoots)
+		config, err := c.TLS.ClientConfig()
+		if err != nil {
+			return nil, err
+		}
+		dial = (&tls.Dialer{NetDialer: tcp, Config: config}).DialContext
+	}
+
+	return func(ctx context.Context, network, address string) (net.Conn, error) {
+		conn, err := dial(ctx, network, address)
+		if err != nil {
+			return nil, err
+		}
+		return patientConn{conn, silence}, nil
+	}, nil
+}
+
+// patientConn limits the time for each read. The limit of franz-go is for a whole response, which a slow link would
+// exceed each time that it is asked for a large batch.
+type patientConn struct {
+	net.Conn
+	silence time.Duration
+}
+
+// Read uses a timer, because a new deadline would undo the one with which franz-go cancels a request.
+func (c patientConn) Read(data []byte) (int, error) {
+	timer := time.AfterFunc(c.silence, func() { _ = c.SetReadDeadline(time.Now()) })
+	defer timer.Stop()
+	return c.Conn.Read(data)
 }
 
 func (c Connection) mechanism() (sasl.Mechanism, error) {

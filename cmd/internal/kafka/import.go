@@ -12,6 +12,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"hash/maphash"
 	"math"
 	"slices"
 	"sync"
@@ -40,7 +41,7 @@ type Options struct {
 
 	Follow    bool // continue after the end offsets, and wait for both sides without a limit
 	SkipBad   bool // leave out records that no message can hold
-	AllowGaps bool // continue if Kafka has deleted records before they were imported
+	AllowGaps bool // continue if records are missing, or if a key's newest value is unknown
 
 	Timeout   time.Duration           // how long to wait without progress
 	Publisher client.PublisherOptions // says how to wait for the cluster
@@ -67,6 +68,7 @@ type Import struct {
 	reader       reader
 	publisher    *client.Publisher
 	names        respell.Names
+	keys         keyOrder
 	payloadLimit int
 
 	pending, inFlight batch
@@ -83,9 +85,10 @@ func New(kafka *kgo.Client, target *client.Client, o Options) *Import {
 	}
 
 	im := &Import{Options: o, target: target, names: respell.Names{Target: target, Options: o.Publisher}}
+	im.keys.seed = maphash.MakeSeed()
 	im.reader = reader{
 		kafka: kafka, admin: kadm.NewClient(kafka),
-		bufferBytes: defaultBufferBytes, timeout: o.Timeout, allowGaps: o.AllowGaps, notify: o.Notify,
+		bufferBytes: defaultBufferBytes, allowGaps: o.AllowGaps, notify: o.Notify,
 	}
 	for _, name := range slices.Compact(slices.Sorted(slices.Values(o.Topics))) {
 		im.reader.sources = append(im.reader.sources,
@@ -171,21 +174,22 @@ func (im *Import) catchUp(ctx context.Context) error {
 				im.Notify("the import continues")
 			}
 			im.changeStatus(func(s *Status) { s.Complete = moment })
-			return nil
+			return im.reportDoubts()
 		}
 		if !errors.As(err, new(unavailable)) || ctx.Err() != nil {
 			return err
 		}
 
+		now := time.Now()
 		if im.reader.progress() != before {
-			advanced = time.Now()
+			advanced = now
 		}
-		switch waited := time.Since(advanced); {
+		switch waited := now.Sub(advanced); {
 		case waited >= im.Timeout && !im.Follow:
 			return fmt.Errorf("the import hasn't reached Kafka's end offsets: %w", err)
 		case waited >= noticeAfter && time.Since(told) >= time.Minute:
 			im.Notify(fmt.Sprint("waiting for Kafka: ", err))
-			told = time.Now()
+			told = now
 		}
 		wait.Sleep(ctx, pollInterval/2)
 	}
@@ -208,6 +212,12 @@ func (im *Import) attempt(ctx context.Context, moment *time.Time) error {
 	err := im.reader.merge(ctx, func(p *partition, r *record) error { return im.add(ctx, p, r) })
 	if err != nil && !errors.As(err, new(unavailable)) && !errors.As(err, new(badRecord)) {
 		return err
+	}
+	if err == nil {
+		for _, s := range im.reader.sources {
+			s.caughtUp = moment.UTC()
+			s.warnedOfTombstones.Store(false)
+		}
 	}
 	return cmp.Or(im.flush(ctx), err)
 }

@@ -81,7 +81,7 @@ func (r *rig) begin(id string, records ...*kgo.Record) (end func(kgo.Transaction
 }
 
 func (r *rig) newImport(o Options) *Import {
-	c := must.Get(Connection{Brokers: r.brokers.ListenAddrs()}.Client())
+	c := must.Get(Connection{Brokers: r.brokers.ListenAddrs()}.Client(time.Minute))
 	r.Cleanup(c.Close)
 	return New(c, r.target, o)
 }
@@ -258,10 +258,12 @@ func TestTimesInTheFuture(t *testing.T) {
 		must.Equal(t, string(d.Payload), fmt.Sprint(int64(future)+int64(i)+1))
 	}
 
-	for _, ms := range []int64{noTime, 0, future, lastTime, lastTime + 1, micros} {
-		got := copyRecords([]*kgo.Record{{Timestamp: time.Unix(0, ms*1e6)}}, 0)[0] // as franz-go computes it
+	for ms, hasTime := range map[int64]bool{
+		firstTime - 1: false, firstTime: true, -2: true, noTime: false, 0: true, lastTime: true, micros: false,
+	} {
+		got := copyRecords([]*kgo.Record{{Timestamp: time.UnixMilli(ms)}}, 0)[0]
 		must.Equal(t, got.time, ms)
-		must.Equal(t, got.hasTime(), ms >= 0 && ms <= lastTime)
+		must.Equal(t, got.hasTime(), hasTime)
 	}
 }
 
@@ -288,7 +290,7 @@ func TestLaterRecordsWait(t *testing.T) {
 		return nil
 	}))
 	must.Equal(t, got, []int64{1, 9})
-	must.Equal(t, reader.progress(), 2)
+	must.Equal(t, reader.sources[0].partitions[0].position(), 1)
 }
 
 func TestPartitionsShareRoundTrips(t *testing.T) {
@@ -327,9 +329,10 @@ func TestDecompressesOnlyWhatFits(t *testing.T) {
 	r.produce(padded(3))
 
 	p := r.readerOf(defaultBufferBytes).partitions[0]
+	p.download = &download{response: must.Get(p.fetch(t.Context(), r.kafka, 1<<20))}
 	var got []int
-	for p.next < p.stable {
-		got = append(got, len(must.Get(p.decode(must.Get(p.fetch(t.Context(), r.kafka, 1<<20)), 1000))))
+	for p.download != nil {
+		got = append(got, len(must.Get(p.decode(1000))))
 	}
 	must.Equal(t, got, []int{0, 1, 1}) // the aborted record has used up the first limit
 }
@@ -505,8 +508,8 @@ func TestFollow(t *testing.T) {
 	must.Eventually(t, "the import continues", func() bool { return im.Status().Stored == 3 })
 	must.Equal(t, im.Status().Lag, 0)
 
-	// A second import fences the first one.
-	r.imports("^0 stored: <nil>")
+	// A second import fences the first one, unless that has just renewed the time in its checkpoint.
+	must.Eventually(t, "a second import succeeds", func() bool { return r.newImport(r.options).Run(t.Context()) == nil })
 	r.produce(at(0, 4)...)
 	if err := ended(); !strings.Contains(err.Error(), "another import has written to imports/t") {
 		t.Errorf("got %v", err)
@@ -517,10 +520,10 @@ func TestFollow(t *testing.T) {
 func TestSilentBrokerIsNoMistake(t *testing.T) {
 	silent := must.Get(net.Listen("tcp", "127.0.0.1:0"))
 	defer silent.Close()
-	c := must.Get(Connection{Brokers: []string{silent.Addr().String()}}.Client())
+	c := must.Get(Connection{Brokers: []string{silent.Addr().String()}}.Client(50 * time.Millisecond))
 	defer c.Close()
 
-	im := New(c, nil, Options{Topics: []string{"t"}, Timeout: 50 * time.Millisecond})
+	im := New(c, nil, Options{Topics: []string{"t"}})
 	if err := im.reader.refresh(t.Context()); !errors.As(err, new(unavailable)) {
 		t.Errorf("got %v", err)
 	}

@@ -5,10 +5,9 @@ import (
 	"container/heap"
 	"context"
 	"fmt"
-	"time"
 )
 
-// defaultBufferBytes is the memory for the fetched records of all partitions together.
+// defaultBufferBytes is the memory for the decoded records of all partitions together. Downloads get as much.
 const defaultBufferBytes = 64 << 20
 
 // merge passes records to take until each partition has reached its target. The next record is always the oldest among
@@ -17,9 +16,7 @@ const defaultBufferBytes = 64 << 20
 // It stops at a partition that an open transaction blocks, because the hidden record may be the oldest. After an error,
 // the next call continues with the record that wasn't taken.
 func (r *reader) merge(ctx context.Context, take func(*partition, *record) error) error {
-	f := fetcher{
-		kafka: r.kafka, partitions: r.partitions, share: r.bufferBytes / len(r.partitions), now: time.Now().UnixMilli(),
-	}
+	f := newFetcher(r)
 	if err := f.fill(ctx); err != nil {
 		return err
 	}

@@ -2,7 +2,6 @@ package kafka
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"slices"
 
@@ -19,9 +18,13 @@ type partition struct {
 	source *source
 	number int32
 
-	records []record // fetched, but not taken yet
+	records []record // decoded, but not taken yet
 	bytes   int      // the memory that they take
-	next    int64    // where the next fetch begins
+	next    int64    // where the decoding continues
+
+	download   *download // has the records from next on; nil if they must be fetched
+	batchBytes int       // the size of the last batch that was fetched
+	untouched  bool      // the first import hasn't fetched anything yet, so it has no value that a tombstone could end
 
 	// These come from Kafka.
 	leader, leaderEpoch int32
@@ -79,7 +82,7 @@ func (p *partition) append(records []record, now int64) {
 // maxBytes.
 func (p *partition) fetch(
 	ctx context.Context, kafka *kgo.Client, maxBytes int,
-) (*kmsg.FetchResponseTopicPartition, error) {
+) (answer kmsg.FetchResponseTopicPartition, err error) {
 	const readCommitted = 1
 
 	part := kmsg.NewFetchRequestTopicPartition()
@@ -96,53 +99,39 @@ func (p *partition) fetch(
 	if err == nil {
 		err = kerr.ErrorForCode(response.ErrorCode)
 	}
-	if err != nil {
-		return nil, err
+	if err != nil || len(response.Topics) == 0 || len(response.Topics[0].Partitions) == 0 {
+		return answer, err
 	}
-	if len(response.Topics) == 0 || len(response.Topics[0].Partitions) == 0 {
-		return nil, errNoRecords
-	}
-	return &response.Topics[0].Partitions[0], nil
+	answer = response.Topics[0].Partitions[0]
+	return answer, kerr.ErrorForCode(answer.ErrorCode)
 }
 
-var errNoRecords = errors.New("the broker has sent no records, as it does under a quota")
-
-// decode returns the first records of a fetch that fit into limit bytes, and advances p.next past them. There are none
-// if the offsets belong to aborted transactions, to their markers, or to records that compaction has removed.
-func (p *partition) decode(batches *kmsg.FetchResponseTopicPartition, limit int) ([]record, error) {
-	options := kgo.ProcessFetchPartitionOpts{Offset: p.next, IsolationLevel: kgo.ReadCommitted()}
-	got, next := kgo.ProcessFetchPartition(options, batches, &limitedDecompressor{left: limit}, nil)
-	if got.Err != nil && !errors.Is(got.Err, errEnough) {
-		return nil, got.Err
-	}
-	if next == p.next {
-		return nil, errNoRecords
+// decode returns the next records of the download that fit into limit bytes, and advances p.next past them. There are
+// none if the offsets belong to aborted transactions, to their markers, or to records that compaction has removed.
+func (p *partition) decode(limit int) ([]record, error) {
+	decoded, next, more, err := p.download.decode(p.next, limit)
+	if err != nil || next == p.next {
+		p.dropDownload()
+		return nil, err
 	}
 
 	// A record that was written after the listing must wait: older ones of its key may not be listed either.
-	listed := slices.DeleteFunc(got.Records, func(r *kgo.Record) bool { return r.Offset >= p.stable })
+	listed := slices.DeleteFunc(decoded, func(r *kgo.Record) bool { return r.Offset >= p.stable })
 	records := copyRecords(listed, limit)
 	p.next = min(next, p.stable)
 	if len(records) < len(listed) {
 		p.next = listed[len(records)].Offset
 	}
+
+	if p.next == next && !more {
+		p.dropDownload()
+	}
 	return records, nil
 }
 
-// limitedDecompressor refuses further batches once it has produced enough, which ends the decoding of a fetch. Without
-// it, one megabyte of similar records could become hundreds.
-type limitedDecompressor struct{ left int }
-
-var (
-	errEnough    = errors.New("enough is decompressed")
-	decompressor = kgo.DefaultDecompressor()
-)
-
-func (d *limitedDecompressor) Decompress(batch []byte, codec kgo.CompressionCodecType) ([]byte, error) {
-	if d.left < 0 {
-		return nil, errEnough
+func (p *partition) dropDownload() {
+	if p.download.file != nil {
+		_ = p.download.file.Close() // it has no name, so this deletes it
 	}
-	data, err := decompressor.Decompress(batch, codec)
-	d.left -= len(data)
-	return data, err
+	p.download = nil
 }

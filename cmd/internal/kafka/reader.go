@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"net"
+	"sync/atomic"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kadm"
@@ -19,7 +20,6 @@ type reader struct {
 	sources     []*source
 	partitions  []*partition // of all sources
 	bufferBytes int
-	timeout     time.Duration // for a listing
 	allowGaps   bool
 	notify      func(string)
 
@@ -31,6 +31,13 @@ type source struct {
 	name       string
 	id         kadm.TopicID // zero if it isn't known, as before Kafka 2.8
 	partitions map[int32]*partition
+
+	// caughtUp is the last moment at which all records were taken, or else the start of the first import. It has no
+	// monotonic reading, because that stands still while the machine sleeps. It is zero if a checkpoint doesn't have it.
+	caughtUp           time.Time
+	doubts             doubts
+	warnedOfTombstones atomic.Bool
+	warnedOfDoubts     bool
 
 	checkpointTopic string
 	checkpointSeq   uint64 // 0 before the first checkpoint
@@ -110,9 +117,6 @@ func (l listing) check(topic string, number int32) error {
 
 // refresh learns the partitions, with their leaders and offsets.
 func (r *reader) refresh(ctx context.Context) error {
-	ctx, cancel := context.WithTimeout(ctx, r.timeout)
-	defer cancel()
-
 	l, err := r.list(ctx)
 	if late, ok := errors.AsType[net.Error](err); ok && late.Timeout() {
 		return unavailable{fmt.Errorf("the brokers don't answer: %w", err)}
@@ -153,6 +157,9 @@ func (r *reader) update(s *source, l listing) error {
 
 	// The first import begins with the oldest records that Kafka has. A partition that is added later begins at 0.
 	first := len(s.partitions) == 0
+	if first {
+		s.caughtUp = time.Now().UTC()
+	}
 	var deleted int64
 	for number := range t.Partitions {
 		start := int64(0)
@@ -162,6 +169,7 @@ func (r *reader) update(s *source, l listing) error {
 		}
 		if s.partitions[number] == nil {
 			r.addPartition(s, number, start)
+			s.partitions[number].untouched = first && start < l.ends[s.name][number].Offset
 		}
 	}
 	if deleted > 0 {
@@ -181,7 +189,7 @@ func (r *reader) update(s *source, l listing) error {
 			return fmt.Errorf("%v ends before the offset %d, but the import has read it up to %d: "+
 				"Kafka has lost records, or the topic was created again. %s", p, p.end, p.next-1, startOver)
 		}
-		if start := l.starts[s.name][number].Offset; p.next < start {
+		if start := l.starts[s.name][number].Offset; p.next < start && p.download == nil {
 			gap := fmt.Sprintf("Kafka has deleted the offsets %d to %d of %v before they were imported", p.next, start-1, p)
 			if !r.allowGaps {
 				return errors.New(gap + ". To continue without them, add --allow-gaps")
@@ -201,10 +209,10 @@ func (r *reader) lag() (offsets int64) {
 	return offsets
 }
 
-// progress returns a number that grows whenever the reader advances.
+// progress returns a number that grows whenever records are decoded or taken.
 func (r *reader) progress() (offsets int64) {
 	for _, p := range r.partitions {
-		offsets += p.position()
+		offsets += p.next + p.position()
 	}
 	return offsets
 }

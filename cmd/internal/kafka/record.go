@@ -1,8 +1,6 @@
 package kafka
 
 import (
-	"time"
-
 	"chorale/client"
 
 	"github.com/twmb/franz-go/pkg/kgo"
@@ -21,11 +19,11 @@ type record struct {
 // noTime is Kafka's timestamp for a record that has none.
 const noTime = -1
 
-// lastTime is the end of the year 9999, after which RFC 3339 can't express a time.
-const lastTime = 253402300799999
+// RFC 3339 can express the times from the beginning of the year 0 to the end of the year 9999.
+const firstTime, lastTime = -62167219200000, 253402300799999
 
 // hasTime reports whether the record's message gets an original time.
-func (r *record) hasTime() bool { return r.time != noTime && r.time <= lastTime }
+func (r *record) hasTime() bool { return r.time != noTime && firstTime <= r.time && r.time <= lastTime }
 
 // The memory of a record and of a header, without their data.
 const recordOverhead, headerOverhead = 104, 40
@@ -63,7 +61,7 @@ func copyRecords(fetched []*kgo.Record, limit int) []record {
 
 	records := make([]record, count)
 	for i, r := range fetched[:count] {
-		c := record{offset: r.Offset, time: millis(r.Timestamp), key: clone(r.Key), value: clone(r.Value)}
+		c := record{offset: r.Offset, time: r.Timestamp.UnixMilli(), key: clone(r.Key), value: clone(r.Value)}
 		if r.Attrs.TimestampType() < 0 { // a format from before Kafka 0.10
 			c.time = noTime
 		}
@@ -77,17 +75,4 @@ func copyRecords(fetched []*kgo.Record, limit int) []record {
 		records[i] = c
 	}
 	return records
-}
-
-// millis returns the lowest 58 bits of the timestamp from which franz-go has computed t, or noTime.
-//
-// franz-go multiplies the timestamp by 1e6 = 64 * 15625. That overflows after the year 2262, such as for a producer
-// that gives microseconds, and the result would look like an ordinary time. The modular inverse undoes it.
-func millis(t time.Time) int64 {
-	const inverseOf15625 = 0x790fb65668c26139 // modulo 2^64
-
-	if t.Equal(time.UnixMilli(noTime)) {
-		return noTime
-	}
-	return int64(uint64(t.UnixNano()) * inverseOf15625 / 64)
 }
