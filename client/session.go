@@ -28,8 +28,8 @@ import (
 
 var errCallback = errors.New("a callback ended the goroutine that receives answers")
 
-// errNewToken ends a session in which no batch is in flight.
-var errNewToken = errors.New("the token was replaced")
+// errRenew ends a session in which no batch is in flight, because its token was replaced, or it has calmed down.
+var errRenew = errors.New("the session is renewed")
 
 // run is the publisher's goroutine. While there is something to send, it picks a node and runs a session with it.
 func (p *Publisher) run() {
@@ -44,8 +44,8 @@ func (p *Publisher) run() {
 			break
 		}
 
-		// A new token or a quota is no failure of the node, so the next session stays with it.
-		for again := err == nil; again; again = err == errNewToken || p.slowDown(n, err) {
+		// A renewal or a quota is no failure of the node, so the next session stays with it.
+		for again := err == nil; again; again = err == errRenew || p.slowDown(n, err) {
 			err = p.session(n)
 			p.rewind(err)
 		}
@@ -98,7 +98,7 @@ func (p *Publisher) session(n *node) error {
 		cancel(nil)
 		err = <-received // the receiver has the most specific error
 		if renew && err != errCallback {
-			err = errNewToken
+			err = errRenew
 		}
 	}
 	return err
@@ -131,11 +131,16 @@ func (p *Publisher) connect(ctx context.Context, n *node) (publishStream, error)
 	return s, nil
 }
 
-// send sends batches until the context or the stream ends, or until the session must be renewed for another token.
+// send sends batches until the context or the stream ends, or until the session must be renewed.
 //
 // Each token has its own producers. So the outcome of a batch would stay unknown if its token was revoked while it was
 // in flight. A given producer can't change its token, and uses the old one for as long as it can.
 func (p *Publisher) send(ctx context.Context, s publishStream, replaced func() bool) (renew bool) {
+	var sent traffic
+	periods := time.NewTicker(trafficPeriod)
+	defer periods.Stop()
+	keepsOldToken := func() bool { return p.given() && replaced() }
+
 	for id := uint64(1); ; {
 		if !p.given() && replaced() {
 			return p.awaitAnswers(ctx)
@@ -145,12 +150,17 @@ func (p *Publisher) send(ctx context.Context, s publishStream, replaced func() b
 		if b == nil {
 			select {
 			case <-p.wake:
-				continue
+			case <-periods.C:
+				if sent.endPeriod() && !keepsOldToken() {
+					return p.awaitAnswers(ctx)
+				}
 			case <-ctx.Done():
 				return false
 			}
+			continue
 		}
 
+		sent.bytes += len(b.frame.BatchBytes())
 		b.frame.ID = id
 		id++
 		if s.SendMsg(&b.frame) != nil {

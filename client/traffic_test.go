@@ -1,0 +1,48 @@
+package client
+
+import (
+	"context"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"chorale/api"
+	"chorale/internal/must"
+
+	"google.golang.org/grpc"
+)
+
+func TestCalmPublisherFreesItsWindow(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var streams atomic.Int64
+		count := grpc.WithChainStreamInterceptor(func(
+			ctx context.Context, d *grpc.StreamDesc, c *grpc.ClientConn, method string, open grpc.Streamer,
+			o ...grpc.CallOption,
+		) (grpc.ClientStream, error) {
+			if method == api.Stream_Publish_FullMethodName {
+				streams.Add(1)
+			}
+			return open(ctx, d, c, method, o...)
+		})
+		c := newCluster(t, 1).dial(t, Options{DialOptions: []grpc.DialOption{count}})
+		p := must.Get(c.Publisher(PublisherOptions{OnWait: func(w Wait) { t.Errorf("it reports a wait: %v", w) }}))
+		publishEachSecond := func(bytes int) {
+			for range 22 {
+				must.Get(p.Publish(t.Context(), Message{Topic: "a", Payload: make([]byte, bytes)}).Wait(t.Context()))
+				time.Sleep(time.Second + time.Millisecond)
+			}
+		}
+
+		publishEachSecond(100 << 10)
+		must.Equal(t, streams.Load(), 1)
+		time.Sleep(time.Minute)
+		must.Equal(t, streams.Load(), 2)
+
+		publishEachSecond(100 << 10)
+		publishEachSecond(10)
+		time.Sleep(time.Minute)
+		must.Equal(t, streams.Load(), 3)
+		must.OK(t, p.Close(t.Context()))
+	})
+}
