@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"chorale/api"
-	"chorale/jepsen/procs"
+	"chorale/internal/ports"
 	"chorale/membership"
 
 	"google.golang.org/grpc"
@@ -38,7 +38,7 @@ type testNode struct {
 
 func freeAddresses(t *testing.T, n int) []string {
 	t.Helper()
-	out, err := procs.FreePorts(n)
+	out, _, err := ports.Reserve(n)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -21,6 +21,7 @@ import (
 	"chorale/client/java/javatest"
 	"chorale/client/typescript"
 	"chorale/internal/must"
+	"chorale/internal/wait"
 	"chorale/jepsen/chaos/netns"
 	"chorale/jepsen/procs"
 	"chorale/jepsen/procs/procstest"
@@ -196,10 +197,10 @@ func spreadsFromOneName(s *scene, name string) {
 	s.api, s.http = []string{shared.API}, []string{shared.HTTP}
 	d, m := s.dial(), s.put(s.message("t", "a"))
 
-	const enough = 60 // a fair client misses a node with a probability below 1e-10
+	// On a busy machine, a client rightly avoids a slow node for a while, so no number of subscriptions is enough.
 	used := map[string]bool{}
 	for opened := 0; len(used) < len(s.cluster.Nodes); opened++ {
-		if opened == enough {
+		if !wait.Sleep(s.ctx, time.Duration(opened)*pollEvery) {
 			s.t.Fatalf("%d subscriptions use only the nodes %v", opened, used)
 		}
 

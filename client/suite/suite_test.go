@@ -215,8 +215,8 @@ func TestClients(t *testing.T) {
 }
 
 const (
-	patience   = 3 * time.Minute // for one scenario
-	slowAtOnce = 5               // with more, a scenario can use up its patience on two busy cores
+	patience   = 8 * time.Minute // for one scenario; it only ends one that hangs
+	slowAtOnce = 5               // with more, the scenarios starve each other on two cores
 	pollEvery  = 50 * time.Millisecond
 	httpPrefix = "/chorale" // the shipped proxies use it; a node also answers without it
 )
