@@ -51,10 +51,11 @@ clean: ## remove build output and cached test results
 
 # Many tests wait for processes, elections and disks, so -p 3 keeps two cores busy.
 # A much higher value would delay elections on such a machine. make lint runs go vet.
-TEST := $(GO) test -vet=off -count=1 -p 3 -timeout 20m
+TEST_FLAGS := -vet=off -p 3 -timeout 20m
+TEST       := $(GO) test -count=1 $(TEST_FLAGS)
 
-test: ## run the quick tests, with three simulated histories and a failover of real processes
-	$(TEST) -short ./...
+test: ## run the quick tests, with three simulated histories and a failover of real processes; ARGS=-count=1 uses no cache
+	@jepsen/quick.sh $(TEST_FLAGS) $(ARGS)
 	@printf '%s\n' '' \
 	  'The quick tests have passed, with three simulated histories and a failover of real processes.' \
 	  'A package also prints "ok" if it has skipped all its tests. These are left to make test-all:' \

@@ -49,6 +49,21 @@ timed() {
   return $code
 }
 
+# short runs the short version of another suite. Most have only one version.
+short() {
+  case $1 in
+    console) timed console -short -topics 20000 -groups 1000 ;;
+    objects)
+      timed objects -run 'TestObjectStore|TestCrowdDuringFailures' -history 256 -local 128 -rounds 1 \
+        -kept 16 -clients 300 -outage 10s ;;
+    planted)
+      [ "$(uname)" = Linux ] || { echo 'SKIPPED the suite planted, because it needs Linux'; return; }
+      # One bug for each kind of evidence: a lost message, a crash, a client's violation, and files that differ.
+      timed planted -run 'TestChaos$/^(ack-before-commit|unsynced-votes|tip-hand-off|one-node-differs)$' ;;
+    *) timed "$1" ;;
+  esac
+}
+
 case $name in
   alerts) ## the alert rules (needs promtool)
     needs promtool
@@ -115,26 +130,18 @@ case $name in
       $GO build -C "$source" -ldflags "-s -w -X main.version=$commit" -o "$source/chorale" ./cmd/chorale
       run jepsen/e2e -timeout 10m -v -run 'TestUpgrade$' . -old "$source/chorale" "$@"
     done ;;
-  short) ## short versions of alerts, console, engines, interop, kafka, objects and planted, as in make test-all
+  short) ## short versions of objects, kafka, planted, alerts, console, engines and interop; ARGS='console kafka' selects some
     export OPTIONAL=yes
-    failed=
-    timed objects -run 'TestObjectStore|TestCrowdDuringFailures' -history 256 -local 128 -rounds 1 \
-      -kept 16 -clients 300 -outage 10s || failed=' objects'
-    # One bug for each kind of evidence: a lost message, a crash, a client's violation, and files that differ.
-    planted='ack-before-commit|unsynced-votes|tip-hand-off|one-node-differs'
-    # kafka and planted wait most of the time, so they run beside the others.
-    timed kafka &
-    kafka=$!
-    if [ "$(uname)" = Linux ]; then
-      timed planted -run "TestChaos\$/^($planted)\$"
-    else
-      echo 'SKIPPED the suite planted, because it needs Linux'
-    fi &
-    for suite in alerts 'console -short -topics 20000 -groups 1000' engines interop; do
-      timed $suite || failed="$failed ${suite%% *}"
+    failed= background=
+    for suite in ${*:-objects kafka planted alerts console engines interop}; do
+      case $suite in
+        kafka | planted) # these wait most of the time, so they run beside the others
+          short "$suite" &
+          background="$background $suite:$!" ;;
+        *) short "$suite" || failed="$failed $suite" ;;
+      esac
     done
-    wait $! || failed="$failed planted"
-    wait $kafka || failed="$failed kafka"
+    for job in $background; do wait "${job#*:}" || failed="$failed ${job%:*}"; done
     [ -z "$failed" ] || { echo "FAILED suites:$failed"; exit 1; } ;;
   tools) ## no test: installs grpcurl and the S3 server versitygw in bin/tools; ARGS=actionlint installs that
     for program in ${*:-grpcurl versitygw}; do tool "$program"; done ;;
