@@ -31,9 +31,30 @@ simulated='./jepsen/sim ./jepsen/mutations'
 e2e=./jepsen/e2e
 e2e_with_race='^Test(Scenarios|Application|Attach)$'
 
-listed=$($GO list $sequential $large $simulated $e2e) || exit 1
+# These tests count what something costs at a large size, or cover days of virtual time. Each would take up to minutes
+# with the detector, and smaller tests run the same goroutines with it. So they run only without it.
+costly=(
+  CrowdOfSlowReaders RewriteOfColdFiles SteadyReadersTakeLongTurns WarmIndexes WarmIndexesLeaveRoom RequestsOfEverything
+  LargeReaderIsNotDirect DirectReadNeedsNoMoreDiskReads ExplainAgainstReading EveryFlippedBit EveryLength
+  CrashAtEveryStep CrashAtEveryStepOfAPlan
+  SteadyStreamKeepsItsShape SubtreesBoundTheDisk WeeksWithRetention LittleSpaceBesideTheHistory QuietTopic LongHistories
+  FaultySlotDelaysTheOthersLittle GroupDecodesThreeTimesWhatItDelivers
+  RepeatsAreLimitedLikeErasures RestoreFindsDamage CheckpointOutlivesItsMessage
+  Memory Plan ReadersExamineOnlyWhatTheyDeliver
+  Tally LeftoversHaveAWayOut ReliefComesTrue EstimateOfUnevenBytes
+  LogIsNotKeptForever ColdRewritesKeepDiskSpace Preview RuleByAge RuleFreesSpace
+  CrowdSpreads RecoveryUsesAllNodes ManyUsers MirrorOfAHugeGroup
+)
+costly_tests="Test($(IFS='|' && echo "${costly[*]}"))"
+
+# Each of these starts dozens of processes in four languages. Beside other tests, those would starve.
+crowded='./client/suite'
+
+listed=$($GO list $sequential $large $simulated $e2e $crowded) || exit 1
 all=$($GO list ./...) || exit 1
 others=$(grep -vxF "$listed" <<<"$all")
+with_costly=$(grep -rlE --include='*_test.go' "^func $costly_tests\(" . | sed 's|^\.\(.*\)/.*|'"$($GO list -m)"'\1|' | sort -u)
+others_with_costly=$(grep -xF "$with_costly" <<<"$others")
 
 # -race also checks each use of an unsafe pointer. Compression and protobuf have one in each inner loop, so only
 # Chorale's own code keeps that check.
@@ -63,31 +84,34 @@ step() {
 # The demo's elections would suffer from other work, so it runs first.
 if wanted suites; then step demo make --no-print-directory demo; fi
 
-# Tests with real nodes wait most of the time. Meanwhile, work that no clock can disturb runs at a low priority:
-# first the compiler, and then the simulation, whose time is virtual.
+# Tests with real nodes wait most of the time. Meanwhile, work that no clock can disturb runs at a low priority: the
+# compiler, and the simulation, whose time is virtual.
 if wanted race; then
   CGO_ENABLED=1 GOGC=400 step 'compiling for the race detector' nice -n 10 \
-    $GO list "${race_flags[@]}" -export -test -f '{{""}}' $others $large $e2e ./jepsen/sim &
+    $GO list "${race_flags[@]}" -export -test -f '{{""}}' $others $large $e2e $crowded ./jepsen/sim &
+  compiling=$!
 fi
-if wanted suites; then step 'short suites' jepsen/suite.sh short; fi
-wait
-
 if wanted sim; then
-  step 'simulation and mutations' nice -n 10 $GO test -vet=off -count=1 -timeout 1h $simulated &
+  step 'simulation and mutations' nice -n 15 $GO test -vet=off -count=1 -timeout 2h $simulated &
   simulation=$!
 fi
 
+if wanted suites; then step 'short suites' jepsen/suite.sh short; fi
+
 if wanted e2e; then
   step 'full size, without the race detector' plain -skip "$e2e_with_race" $e2e $large $sequential
+  step 'costly tests, without the race detector' plain -run "^$costly_tests\$" $others_with_costly
   # The detector changes the size of allocations, so the tests that measure the heap are built only without it.
   step 'heap measurements' plain -run 'Charge|Costly' ./node
   step 'heap measurements of the budget' plain ./node/admission/budget
 fi
 
 if wanted race; then
+  wait $compiling
+  step 'race detector, all clients' race $crowded
   step 'race detector, e2e' race -run "$e2e_with_race" $e2e
-  step 'race detector, all other packages' race $others
-  step 'race detector, -short' race -short ./jepsen/sim $large
+  step 'race detector, all other packages' race -skip "^$costly_tests\$" $others
+  step 'race detector, -short' race -short -skip "^$costly_tests\$" ./jepsen/sim $large
 fi
 
 if wanted sim; then step 'waiting for the simulation' wait $simulation; fi
