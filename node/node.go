@@ -1,7 +1,7 @@
 // Package node is the server process of Chorale. It opens the data directory, bootstraps or joins a
 // cluster, and runs a replica behind the API.
 //
-// Experimental: any minor version can change this package.
+// Experimental: this package is less proven, and more likely to change.
 package node
 
 import (

@@ -6,7 +6,7 @@
 // Results are the messages of package api, which documents their fields. The HTTP API and --json show the same
 // messages. A message is nil after an error, and the errors are those of package client.
 //
-// Experimental: any minor version can change this package.
+// Experimental: this package is less proven, and more likely to change.
 package admin
 
 import (

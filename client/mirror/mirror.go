@@ -11,7 +11,7 @@
 //
 // Most errors are those of package client. docs/how-to/mirrors.md is the guide.
 //
-// Experimental: any minor version can change this package.
+// Experimental: this package is less proven, and more likely to change.
 package mirror
 
 import (

@@ -105,7 +105,7 @@ A command that destroys something shows what it would do, and asks for confirmat
 commands have --dry-run, which shows the effect and changes nothing. To skip the confirmation in
 a script, use --yes. You can't set --yes in the environment or in the --config file.
 
-A later version can change or remove an experimental command.
+An experimental command is less proven, and more likely to change.
 
 With --json, sizes are in bytes, durations in seconds, and times RFC 3339 in UTC.
 

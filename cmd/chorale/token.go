@@ -68,7 +68,7 @@ whose common name is NAME. If NAME ends with a star, as in 'sensor-*', the right
 certificates whose names have that prefix, so one token can serve a fleet of devices. In the
 filters of such a token, the level {name} is replaced by the name of each certificate. To lock
 out one device, create a token with --certificate, its exact name and no rights. Tokens for
-fleets are experimental, so a later version can change or remove them.
+fleets are experimental.
 
 With --group, the token has no secret. Its rights go to everyone whom the OpenID Connect provider
 lists in that group; see --oidc-issuer of "chorale serve". The rights of several groups add up.

@@ -8,7 +8,7 @@ import (
 	dto "github.com/prometheus/client_model/go"
 )
 
-// Experimental begins the help text of each metric that a later version may change or remove.
+// Experimental begins the help text of each metric that is less proven, and more likely to change.
 const Experimental = "(experimental) "
 
 // stable lists the metrics that keep their names, types and labels. docs/reference/metrics.md describes them.

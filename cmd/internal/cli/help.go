@@ -94,7 +94,7 @@ func prepareHelp(root *cobra.Command) {
 		"\nFlags:\n{{.LocalFlags.FlagUsages | trimTrailingWhitespaces}}", "\n{{flagHelp .}}",
 	).Replace(root.UsageTemplate())
 	root.SetUsageTemplate(template +
-		"{{if experimental .}}\nThis command is experimental: any version can change it.\n{{end}}")
+		"{{if experimental .}}\nThis command is experimental: it is less proven, and more likely to change.\n{{end}}")
 }
 
 func init() {

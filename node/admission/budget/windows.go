@@ -34,7 +34,8 @@ const (
 )
 
 // extraWindowBytes is what the extra windows of all streams may add up to. HTTP/2 can't take a window back, so an idle
-// stream keeps its own. Therefore a stream gets at most a quarter of what the others have left.
+// stream keeps its own until its client replaces it, as Go's does. Therefore a stream gets at most a quarter of what
+// the others have left.
 func (l Limits) extraWindowBytes() int64 { return l.Bytes / 8 }
 
 // window is the flow control of a gRPC call's requests. It is guarded by conn.mu.
