@@ -11,11 +11,12 @@ import (
 	"chorale/internal/human"
 )
 
-// Spark and others write a table as a folder of Parquet files. The values of a partition column are only in the paths,
-// as in orders/region=eu/part-0.parquet.
+// Spark and others write a table as a folder of files. The values of a partition column are only in the paths, as in
+// orders/region=eu/part-0.parquet.
 
-// CheckPath refuses a folder, and a Parquet file that would lose the partition columns in its path. Messages have no
-// place for most columns, so for those it returns a note instead. It leaves all other errors to whoever reads the file.
+// CheckPath refuses a folder, and Parquet records that would lose the partition columns in their path. For other
+// files, it returns a note instead: messages have no place for most columns, and text often has them itself.
+// It leaves all other errors to whoever reads the file.
 func CheckPath(path string, o Options) (note string, _ error) {
 	info, err := os.Stat(path)
 	if err != nil || path == "-" {
@@ -33,21 +34,17 @@ func CheckPath(path string, o Options) (note string, _ error) {
 	if len(missing) == 0 || !info.Mode().IsRegular() {
 		return "", nil
 	}
-	names, ok := parquetColumns(path, info.Size())
+	names, isParquet := parquetColumns(path, info.Size())
 	missing = slices.DeleteFunc(missing, func(name string) bool { return find(names, name) >= 0 })
 	switch {
-	case !ok || len(missing) == 0:
+	case len(missing) == 0:
 		return "", nil
-	case o.Topic == nil && !slices.ContainsFunc(missing, isMessageColumn):
-		return fmt.Sprintf("A message has no place for the columns in the path, so they are left out: %s.",
-			list(missing)), nil
+	case !isParquet || o.Topic == nil:
+		return fmt.Sprintf("The import doesn't take these columns from the path: %s. If you need them, and the file "+
+			"lacks them, let Spark or DuckDB write the folder as one file.", list(missing)), nil
 	}
 	return "", fmt.Errorf("this part of a folder lacks the columns that are only in its path: %s. "+
 		"To leave them out, import from stdin, with - < %s. %s", list(missing), human.Word(path), adviseMerge(dataset))
-}
-
-func isMessageColumn(name string) bool {
-	return find([]string{"topic", "payload", "headers", "time"}, name) >= 0
 }
 
 // partitionColumns returns the names in the last levels of a path that have the form name=value, and the folder
