@@ -62,6 +62,29 @@ func TestDownloadsEachBatchOnce(t *testing.T) {
 	must.Equal(t, spilled, true)
 }
 
+// TestKeptDownloadWithTransactions decodes one download many times. Each time, its list of aborted transactions also
+// has those before the offset, and they must not hide the later records of the same producer.
+func TestKeptDownloadWithTransactions(t *testing.T) {
+	r := newRig(t, 1)
+	producer := r.producer(kgo.TransactionalID("a"))
+	for i, end := range []kgo.TransactionEndTry{kgo.TryAbort, kgo.TryCommit, kgo.TryAbort, kgo.TryCommit} {
+		must.OK(t, producer.BeginTransaction())
+		must.OK(t, producer.ProduceSync(t.Context(), at(0, int64(10*i), int64(10*i+1))...).FirstErr())
+		must.OK(t, producer.EndTransaction(t.Context(), end))
+	}
+
+	reader := r.readerOf(defaultBufferBytes)
+	p := reader.partitions[0]
+	must.OK(t, newFetcher(reader).fetch(t.Context(), p))
+	var got []int64
+	for p.download != nil {
+		for _, record := range must.Get(p.decode(1)) {
+			got = append(got, record.time)
+		}
+	}
+	must.Equal(t, got, []int64{10, 11, 30, 31})
+}
+
 // TestAvoidsPartsOfBatches imitates Kafka, which fills a response with the beginning of the next batch.
 func TestAvoidsPartsOfBatches(t *testing.T) {
 	r := newRig(t, 1)
