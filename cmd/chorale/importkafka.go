@@ -67,10 +67,6 @@ func (p *importCmd) kafkaOptions(topics []string) (kafka.Options, error) {
 	o := p.kafka.options
 	o.Topics, o.Template, o.SkipBad, o.Timeout = topics, kafka.Template(p.template), p.skipBad, p.timeout
 
-	if o.Template == "" && topics[0] == "-" {
-		return o, cli.Usagef("the import now reads from the brokers instead of from kcat, and continues your checkpoints. " +
-			"Replace the pipe with: chorale import KAFKA_TOPIC --kafka BROKERS --topic TEMPLATE")
-	}
 	if o.Template == "" || len(p.kafka.connection.Brokers) == 0 {
 		return o, cli.Usagef("--kafka names the brokers, and needs a template in --topic, " +
 			"as in: chorale import orders --kafka kafka:9092 --topic 'shop/orders/{key}'")

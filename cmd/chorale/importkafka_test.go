@@ -20,7 +20,7 @@ import (
 
 func TestImportKafkaUsage(t *testing.T) {
 	r := newImportRig(t)
-	r.imports(nil, "^exit 2.*instead of from kcat.*KAFKA_TOPIC --kafka BROKERS", "--kafka=shop/{key}")
+	r.imports(nil, "^exit 2.*--kafka names the brokers.*--topic", "--kafka=shop/{key}")
 	r.imports(nil, "^exit 2.*--kafka names the brokers", "--kafka=", "--topic=a")
 	r.imports(nil, "^exit 2.*--follow only applies", "--follow")
 	r.imports(nil, "^exit 2.*one at a time", "second.csv")

@@ -79,7 +79,6 @@ const headBytes = 1 << 20
 
 var (
 	textOutput   = regexp.MustCompile(`^\d+\t\d{4}-\d\d-\d\dT[\d:.]+Z\t`)
-	kcatOutput   = regexp.MustCompile(`^\{"topic":"[^"]*","partition":`)
 	sampleStream = regexp.MustCompile(`^\d+\t`)
 	jsonArray    = regexp.MustCompile(`^\s*\[\s*[-{[\]"\d]`)
 	jsonIndented = regexp.MustCompile(`^\s*\{[ \t]*[\r\n]\s*"`)
@@ -88,8 +87,6 @@ var (
 	bzip2OrXZ    = regexp.MustCompile(`^(BZh\d1AY&SY|.7zXZ\x00)`)
 	// firstRow includes its end, which can be CR CR LF from Python on Windows. A quoted cell can have other line ends.
 	firstRow = regexp.MustCompile(`^(?:(?:^|[,;\t|])"(?:[^"]|"")*"|[^\r\n])*\r*\n?`)
-
-	errTextOutput = cli.Usagef("this is the text output of chorale subscribe, which has no headers: use chorale export")
 )
 
 // Open recognizes the format of a file by its content. Text can be compressed with gzip or zstd.
@@ -111,10 +108,7 @@ func Open(r *io.SectionReader, o Options) (File, error) {
 	case bytes.IndexByte(head[:min(len(head), 2)], 0) >= 0:
 		return File{}, errors.New("this is binary data, or UTF-16 without a byte order mark: try --encoding utf-16le")
 	case textOutput.Match(head):
-		return File{}, errTextOutput
-	case kcatOutput.Match(head) && o.Topic == nil:
-		return File{}, cli.Usagef(
-			"this is the output of kcat: let the import read from the brokers instead, with --kafka")
+		return File{}, cli.Usagef("this is the text output of chorale subscribe, which has no headers: use chorale export")
 	case sampleStream.Match(head) && o.Topic == nil:
 		return File{}, ErrSample
 	case jsonArray.Match(head), jsonIndented.Match(head):

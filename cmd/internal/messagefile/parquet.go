@@ -43,8 +43,7 @@ func openParquet(r *io.SectionReader, o Options) (File, error) {
 	p := parquetFile{o, file, root}
 	f := File{Entries: p.entries, Unit: "row"}
 	if o.Topic != nil {
-		f.Note, err = noteDataFrame(p.file)
-		return f, cmp.Or(err, o.Topic.checkFields(p.root.names))
+		return f, cmp.Or(checkDataFrame(file), o.Topic.checkFields(p.root.names))
 	}
 
 	f.Note = noteUnusedColumns(p.root.names, "payload_binary")

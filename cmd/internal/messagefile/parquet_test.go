@@ -75,12 +75,11 @@ func TestParquetOfOtherWriters(t *testing.T) {
 		"close":     `a={"v":1999}`,
 		"index":     `left the index "id" out`,
 		"twice":     "the same name",
-		"frame":     `The column "month" becomes a number of periods`,
-		"filtered":  "index=False",
+		"frame":     `a={"wait":3600000000,"month":672}`,
+		"filtered":  `a={"v":3,"__index_level_0__":2}`,
 	} {
 		file := load(name)
-		f, _ := Open(io.NewSectionReader(strings.NewReader(file), 0, int64(len(file))), Options{Topic: &Template{}})
-		if got := f.Note + readText(t, file, "a"); !strings.Contains(got, want) {
+		if got := readText(t, file, "a"); !strings.Contains(got, want) {
 			t.Errorf("%s: got %.300s", name, got)
 		}
 		if got := readText(t, load("index")+file, "a"); !strings.Contains(got, "several files") {

@@ -58,15 +58,10 @@ func checkDeltas(footer *format.FileMetaData) error {
 	return nil
 }
 
-// noteDataFrame names the columns whose meaning only the metadata of pandas has. It fails if the values of a
-// column are only there.
-func noteDataFrame(file *parquet.File) (string, error) {
+// checkDataFrame refuses a file of pandas that has the values of a named index only in its metadata.
+func checkDataFrame(file *parquet.File) error {
 	var pandas struct {
 		Indexes []any `json:"index_columns"` // the name of a column, or a range
-		Columns []struct {
-			Name string `json:"field_name"`
-			Type string `json:"numpy_type"`
-		} `json:"columns"`
 	}
 	text, _ := file.Lookup("pandas")
 	_ = json.Unmarshal([]byte(text), &pandas) // the rows are valid without it
@@ -75,18 +70,8 @@ func noteDataFrame(file *parquet.File) (string, error) {
 		span, _ := index.(map[string]any)
 		name, _ := span["name"].(string)
 		if name != "" && file.Root().Column(name) == nil {
-			return "", fmt.Errorf("pandas has left the index %.80q out of the rows: save them with index=True", name)
+			return fmt.Errorf("pandas has left the index %.80q out of the rows: save them with index=True", name)
 		}
 	}
-
-	var notes []string
-	for _, c := range pandas.Columns {
-		switch {
-		case strings.HasPrefix(c.Type, "period["):
-			notes = append(notes, fmt.Sprintf("The column %.80q becomes a number of periods since 1970.", c.Name))
-		case strings.HasPrefix(c.Name, "__index_level_"):
-			notes = append(notes, fmt.Sprintf("The index becomes the field %.80q, unless you save with index=False.", c.Name))
-		}
-	}
-	return strings.Join(notes, " "), nil
+	return nil
 }
