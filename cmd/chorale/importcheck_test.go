@@ -105,6 +105,11 @@ func TestImportWithEncoding(t *testing.T) {
 	r.importsText(file, "^exit 0: 2 messages stored", template, "--encoding=windows-1252")
 	r.importsText(file, "^exit 4", template, "--encoding=CP1252")
 	r.wantPayloads("a/**", `{"id":"1","city":"Bern"} {"id":"2","city":"Zürich"}`)
+
+	// Naming the default changes nothing.
+	r.importsText("id\n4\n", "^exit 0: 1 message stored", template)
+	r.importsText("id\n4\n", "^exit 4", template, "--encoding=UTF8")
+	r.importsText("id,city\n3,Z\ufffdrich\n", "^exit 0: 1 message stored", template, "--encoding=utf-8")
 }
 
 // TestImportRecognizesEditedFile stops an import in the middle: a fatal error and a kill leave the same marks.
