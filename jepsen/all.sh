@@ -24,7 +24,7 @@ sequential='./internal/tidy ./internal/message ./internal/retention ./internal/v
 # These have property tests or large inputs. They run with the detector and -short, and at full size without it.
 # So -short must not skip a test of concurrency in them.
 large='./segments ./compactor ./node/recovery ./raftfsm ./tip ./internal/topic ./node/consensus/raftlog/wal ./node/delivery/where
-  ./node/replica/leader/expiry'
+  ./node/replica/leader/expiry ./node/recovery/subscription'
 # These build binaries of their own, which never have the detector. With -short, two histories run with it.
 simulated='./jepsen/sim ./jepsen/mutations'
 # The nodes of this package never have it either. A few of its tests cover the clients and chorale-chaos with it.
