@@ -35,11 +35,15 @@ func (r importRig) imports(in io.Reader, pattern string, flags ...string) {
 	r.importsPath("-", in, pattern, flags...)
 }
 
+// headerNote precedes the summary of each table of records. TestTitleIsNeverSilent checks it.
+var headerNote = regexp.MustCompile(`^chorale: Line \d+ is taken as the header.*\n`)
+
 func (r importRig) importsPath(path string, in io.Reader, pattern string, flags ...string) {
 	r.Helper()
 	var errs bytes.Buffer
 	code := run(append([]string{"import", path, "--addr", r.cluster.Addresses()[0]}, flags...), in, io.Discard, &errs)
-	if got := fmt.Sprintf("exit %d: %s", code, &errs); !regexp.MustCompile("(?s)" + pattern).MatchString(got) {
+	got := fmt.Sprintf("exit %d: %s", code, headerNote.ReplaceAll(errs.Bytes(), nil))
+	if !regexp.MustCompile("(?s)" + pattern).MatchString(got) {
 		r.Errorf("got %s\nwant %s", got, pattern)
 	}
 }

@@ -200,9 +200,7 @@ func (p *importCmd) producerOf(
 	if p.template != "" {
 		fmt.Fprintf(hash, "topics %x", plan.topics.Sum(nil))
 	}
-	if plan.Separator != 0 {
-		fmt.Fprintf(hash, "separator %q", plan.Separator)
-	}
+	fmt.Fprint(hash, plan.Dialect())
 	if p.encoding != "" {
 		fmt.Fprintf(hash, "encoding %q", p.encoding)
 	}

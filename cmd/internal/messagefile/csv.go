@@ -28,6 +28,8 @@ type table struct {
 	padded bool     // a blank follows each separator
 	quoted bool     // the header has quotes, so the file has quoting
 	chosen bool     // the user or the file has named the separator
+
+	keptQuotes bool // a cell that was read begins with a quote, which QuotingNone has taken as text
 }
 
 // openCSV finds the separator with which the first row is a header that has the needed columns.
@@ -60,20 +62,17 @@ func openCSV(text text, o Options) (File, error) {
 	case 0:
 		return File{}, why
 	case 1:
-		t := fitting[0]
-		return File{Entries: text.entries(t.read), Unit: "line", Note: t.note(), Separator: t.Separator}, nil
+		t := &fitting[0]
+		return File{Entries: text.entries(t.read), Unit: "line", Note: t.note(), table: t}, nil
 	}
 	return File{}, fmt.Errorf("line %d: the separator could be %q or %q: choose one with --separator",
 		fitting[0].line, fitting[0].Separator, fitting[1].Separator)
 }
 
-// note names unused columns, or shows the header if nothing proves that it is one.
+// note names unused columns, or shows the header, because a title such as "Account,4711" can pass for one.
 func (t *table) note() string {
 	if t.Topic == nil {
 		return noteUnusedColumns(t.names, "payload_base64")
-	}
-	if len(t.Topic.fields) > 0 {
-		return ""
 	}
 	return fmt.Sprintf("Line %d is taken as the header, so each payload has the fields %s.", t.line, list(t.names))
 }
@@ -145,12 +144,16 @@ func (t *table) read(r io.Reader, yield func(Entry, error) bool) error {
 			return nil
 		case err != nil: // after a stray quote, nobody knows where the next row begins
 			return fmt.Errorf("line %d: %w", rows.first, err)
-		case t.Quoting == "" && !t.quoted && rows.ambiguous(cells, len(t.header)):
+		case t.Quoting == "" && t.ambiguous(rows, cells):
 			return fmt.Errorf("line %d: the quotes could enclose a cell, or be text: add --quoting csv for the first, "+
 				"or --quoting none for a file without quoting", rows.first)
 		case number <= maxTitleRows && !t.repeatsHeader(cells) && t.couldBeHeader(cells):
 			return fmt.Errorf("line %d could be the header as well as line %d: remove the title above it. "+
 				"If it is data, rename the column whose name it contains", rows.first, t.line)
+		}
+
+		if t.Quoting == QuotingNone && slices.ContainsFunc(cells, func(c string) bool { return strings.HasPrefix(c, `"`) }) {
+			t.keptQuotes = true
 		}
 
 		e, err := t.entry(cells, &reused)
@@ -159,6 +162,11 @@ func (t *table) read(r io.Reader, yield func(Entry, error) bool) error {
 			return nil
 		}
 	}
+}
+
+// ambiguous reports whether a row could as well be from a file without quoting.
+func (t *table) ambiguous(r *rows, cells []string) bool {
+	return r.joinsRows(cells, len(t.header)) || (!t.quoted && r.hasNeedlessQuotes(cells, len(t.header)))
 }
 
 func (t *table) repeatsHeader(cells []string) bool {
@@ -188,7 +196,7 @@ func (t *table) entry(cells []string, r *record) (Entry, error) {
 	switch {
 	case len(cells) != len(t.header):
 		return Entry{}, fmt.Errorf("the row has %s, but the header in line %d has %d: quote a cell that contains %q, "+
-			"and write empty cells, too. %s",
+			"write empty cells, too, and name each column. %s",
 			cli.Plural(uint64(len(cells)), "cell"), t.line, len(t.header), t.Separator, wantHeader)
 	case t.repeatsHeader(cells):
 		return Entry{}, errors.New("this row repeats the header: remove it")

@@ -5,6 +5,7 @@ import (
 	"encoding/csv"
 	"encoding/json/v2"
 	"fmt"
+	"io"
 	"math/rand/v2"
 	"os/exec"
 	"strings"
@@ -73,6 +74,42 @@ func TestTablesWithoutQuoting(t *testing.T) {
 			}
 		}
 	}
+}
+
+func TestStrayQuotesJoinNoRows(t *testing.T) {
+	for _, text := range []string{
+		"\"x\",\"y\",\"z\"\n1,\"Open,3\n1,Pipe 2\",3\n", // the header has quotes
+		"x,y,z\n1,\"Open,3\nshort\n1,Pipe 2\",3\n",
+		"x\ty\tz\n1\t\"Open\n1\tPipe 2\"\t3\n",
+	} {
+		if got := readTextWith(t, text, Options{}); !strings.HasPrefix(got, "refused: line 2: the quotes could") {
+			t.Errorf("%q: got %s", text, got)
+		}
+	}
+}
+
+// TestDialect pins what imports have stored. Only cells that begin with a quote depend on the quoting.
+func TestDialect(t *testing.T) {
+	for _, c := range []struct{ text, quoting, want string }{
+		{"{}", QuotingNone, ""},
+		{"x;y\n1;\"2\"\n", QuotingCSV, "separator ';'"},
+		{"x;y\n1;2\"\n", QuotingNone, "separator ';'"},
+		{"x;y\n1;\"2\"\n3;4\n", QuotingNone, "separator ';', no quoting"},
+	} {
+		text := io.NewSectionReader(strings.NewReader(c.text), 0, int64(len(c.text)))
+		file := must.Get(Open(text, Options{Topic: must.Get(ParseTemplate("a")), Quoting: c.quoting}))
+		for _, err := range file.Entries {
+			must.OK(t, err)
+		}
+		must.Equal(t, file.Dialect(), c.want)
+	}
+}
+
+func TestTitleIsNeverSilent(t *testing.T) {
+	const text = "Account,4711\nDate,Amount\n2026-01-01,2\n"
+	o := Options{Topic: must.Get(ParseTemplate("{account}"))}
+	file := must.Get(Open(io.NewSectionReader(strings.NewReader(text), 0, int64(len(text))), o))
+	must.Equal(t, file.Note, `Line 1 is taken as the header, so each payload has the fields "Account" "4711".`)
 }
 
 func TestEncodings(t *testing.T) {
@@ -167,7 +204,7 @@ func TestRandomTables(t *testing.T) {
 		}
 	}
 
-	if refusals > files/20 {
+	if refusals > files/7 { // most are TSV, with a tab and a line break in one cell
 		t.Errorf("%d of %d files are refused", refusals, files)
 	}
 }

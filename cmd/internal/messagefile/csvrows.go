@@ -117,28 +117,34 @@ func (r *rows) Read(p []byte) (int, error) {
 	return n, nil
 }
 
-// ambiguous reports whether the current row could as well be from a table of this width that has no quoting.
-func (r *rows) ambiguous(cells []string, width int) bool {
-	if r.quotes == 0 {
+// joinsRows reports whether the lines of the current row could each be a row of a table of this width that has no
+// quoting. A line with "Best of and a later one with Vinyl 12" look like one cell.
+func (r *rows) joinsRows(cells []string, width int) bool {
+	if r.lines.Number == r.first {
 		return false
 	}
 
-	// A line with "Best of and a later one with Vinyl 12" look like one cell, but each line is a whole row.
-	for line := range bytes.Lines(r.text) {
-		if !isBlank(line) && bytes.Count(line, []byte(string(r.Separator))) != width-1 {
-			return false
-		}
-	}
-	if r.lines.Number > r.first {
-		return true
+	hidesRows := func(cell string) bool { return strings.Contains(cell, "\t") && strings.Contains(cell, "\n") }
+	lines := slices.Collect(bytes.Lines(r.text))
+	endsAreRows := r.isWholeRow(lines[0], width) && r.isWholeRow(lines[len(lines)-1], width)
+	return endsAreRows || (r.Separator == '\t' && slices.ContainsFunc(cells, hidesRows))
+}
+
+func (r *rows) isWholeRow(line []byte, width int) bool {
+	return bytes.Count(line, []byte(string(r.Separator))) == width-1
+}
+
+// hasNeedlessQuotes reports whether a row of TSV has quotes like those of "Heroes", which are suspect because TSV often
+// has no quoting. Writers do quote a cell that has a quote or a CR, is empty, or begins with a blank.
+func (r *rows) hasNeedlessQuotes(cells []string, width int) bool {
+	if r.Separator != '\t' || r.quotes == 0 || r.lines.Number > r.first || !r.isWholeRow(r.text, width) {
+		return false
 	}
 
-	// TSV often has no quoting, so the quotes of "Heroes" are suspect. Writers do quote a cell that has a quote or a CR,
-	// is empty, or begins with a blank.
 	for i, cell := range cells {
 		_, column := r.csv.FieldPos(i)
 		needsQuotes := strings.ContainsAny(cell, "\"\r") || cell == "" || cell[0] == ' '
-		if r.Separator == '\t' && r.text[column-1] == '"' && !needsQuotes {
+		if r.text[column-1] == '"' && !needsQuotes {
 			return true
 		}
 	}

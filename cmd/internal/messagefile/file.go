@@ -68,7 +68,19 @@ type File struct {
 	Unit    string  // what Entry.Number counts: "line", "row" or "record"
 	Note    string  // what the user should know about how the file is read, or ""
 
-	Separator rune // of CSV, or 0
+	table *table // of CSV, or nil
+}
+
+// Dialect names the choices by which the same text could give other entries, or returns "". Call it after a loop over
+// all entries. Imports store its hash, so it must not change for a file that an earlier version could read.
+func (f File) Dialect() string {
+	switch {
+	case f.table == nil:
+		return ""
+	case f.table.keptQuotes:
+		return fmt.Sprintf("separator %q, no quoting", f.table.Separator)
+	}
+	return fmt.Sprintf("separator %q", f.table.Separator)
 }
 
 // ErrSample means that the file is for Sample.
@@ -106,7 +118,8 @@ func Open(r *io.SectionReader, o Options) (File, error) {
 	case bzip2OrXZ.Match(head):
 		return File{}, errors.New("this is compressed with bzip2 or xz: unpack it first")
 	case bytes.IndexByte(head[:min(len(head), 2)], 0) >= 0:
-		return File{}, errors.New("this is binary data, or UTF-16 without a byte order mark: try --encoding utf-16le")
+		return File{}, errors.New(
+			"this is binary data, or UTF-16 without a byte order mark: try --encoding utf-16le or utf-16be")
 	case textOutput.Match(head):
 		return File{}, cli.Usagef("this is the text output of chorale subscribe, which has no headers: use chorale export")
 	case sampleStream.Match(head) && o.Topic == nil:

@@ -26,6 +26,9 @@ func CheckPath(path string, o Options) (note string, _ error) {
 	if err != nil {
 		return "", err
 	}
+	if target, err := filepath.EvalSymlinks(absolute); err == nil && !strings.Contains(absolute, "=") {
+		absolute = target // a link can hide the partition columns
+	}
 	if info.IsDir() {
 		return "", fmt.Errorf("this is a folder, but an import reads one file. %s", adviseMerge(absolute))
 	}

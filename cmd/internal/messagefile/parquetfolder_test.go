@@ -25,6 +25,7 @@ func TestPartitionColumnsAreNotLostSilently(t *testing.T) {
 		must.OK(t, os.MkdirAll(filepath.Dir(filepath.Join(root, name)), 0o700))
 		must.OK(t, os.WriteFile(filepath.Join(root, name), content, 0o600))
 	}
+	must.OK(t, os.Symlink(root+"/sales/time=1", root+"/link"))
 	t.Chdir(root + "/it's[1].parquet/year=2026/shop=a/day=7")
 
 	records := Options{Topic: &Template{}}
@@ -44,6 +45,7 @@ func TestPartitionColumnsAreNotLostSilently(t *testing.T) {
 		{"0.parquet", records, `only in its path: "year" "day".`},
 		{"0.parquet", Options{}, noted(`"year" "day"`)},
 		{root + "/sales/time=1/0.parquet", Options{}, noted(`"time"`)},
+		{root + "/link/0.parquet", records, `only in its path: "time".`},
 		{root + "/sales/shop=a/0.parquet", records, "^|<nil>"},
 		{root + "/run=1/out/0.parquet", records, "^|<nil>"},
 		{root + "/run=1/0.csv", records, noted(`"run"`)},

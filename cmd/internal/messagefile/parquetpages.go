@@ -21,7 +21,7 @@ import (
 
 const (
 	maxPageBytes     = 128 << 20 // DuckDB ends a page at 100 MiB
-	maxOpenPageBytes = 256 << 20 // of all columns together
+	maxOpenPageBytes = 320 << 20 // of all columns together
 	columnBytes      = 8 << 10   // the buffers of a column's reader
 
 	smallerPages = "write the file again with smaller row groups, as with row_group_size in pyarrow, Polars or DuckDB"
@@ -71,8 +71,8 @@ func (c *column) openBytes(file io.ReaderAt, m *format.ColumnMetaData, headers *
 		at += int64(r.BytesRead()) + body.Size()
 
 		values := int64(max(h.DataPageHeader.V.NumValues, h.DataPageHeaderV2.V.NumValues, h.DictionaryPageHeader.V.NumValues))
-		size := max(body.Size(), int64(h.UncompressedPageSize), values*c.width())
 		encoding := max(h.DataPageHeader.V.Encoding, h.DataPageHeaderV2.V.Encoding)
+		size := max(body.Size(), int64(h.UncompressedPageSize), values*c.width(encoding))
 		if size <= maxPageBytes && encoding == format.DeltaByteArray && values*size > columnBytes {
 			texts, err := c.prefixedBytes(&h, body, parquet.LookupCompressionCodec(m.Codec))
 			if err != nil {
@@ -95,8 +95,8 @@ func (c *column) openBytes(file io.ReaderAt, m *format.ColumnMetaData, headers *
 }
 
 // width returns the bytes of an unpacked value. Text has an offset, and a dictionary's value has an index.
-func (c *column) width() int64 {
-	if c.Type().Kind() == parquet.ByteArray {
+func (c *column) width(e format.Encoding) int64 {
+	if c.Type().Kind() == parquet.ByteArray || e == format.PlainDictionary || e == format.RLEDictionary {
 		return 4
 	}
 	return int64(max(4, c.Type().EstimateSize(1)))

@@ -70,7 +70,7 @@ func TestParquetPageLimits(t *testing.T) {
 	}{
 		"large":        {v1(maxPageBytes+1, 2), "in the column A, a page unpacks to"},
 		"many values":  {v1(10, 1<<30), "a page unpacks to 4"},
-		"many columns": {v1(100<<20, 2), "a page of each column needs 300"},
+		"many columns": {v1(maxPageBytes, 2), "a page of each column needs 384"},
 		"dictionary":   {format.PageHeader{Type: format.DictionaryPage, UncompressedPageSize: 1 << 30}, "unpacks to"},
 		"version 2": {format.PageHeader{
 			Type: format.DataPageV2, DataPageHeaderV2: thrift.New(format.DataPageHeaderV2{NumValues: 1 << 30}),
