@@ -159,3 +159,37 @@ func TestSlowLinkIsNotSilent(t *testing.T) {
 		must.Fail(t, err, os.ErrDeadlineExceeded)
 	})
 }
+
+func TestDroppedDownloadClosesItsFile(t *testing.T) {
+	d := &download{response: kmsg.FetchResponseTopicPartition{RecordBatches: []byte("12")}}
+	must.OK(t, d.spill(1))
+	(&partition{download: d}).dropDownload()
+	must.Fail(t, d.file.Close(), os.ErrClosed)
+}
+
+// TestOldFormatsCountAsCompacted has a batch that would be complete in today's format.
+func TestOldFormatsCountAsCompacted(t *testing.T) {
+	for magic, want := range map[int8]bool{1: true, 2: false} {
+		b := kmsg.RecordBatch{Length: 49, Magic: magic, NumRecords: 1}
+		compacted, _ := survey(b.AppendTo(nil), 0)
+		must.Equal(t, compacted, want)
+	}
+}
+
+// TestEmptyPartitionIsNotUntouched matters because a key can move there, and the partition may be fetched much later.
+func TestEmptyPartitionIsNotUntouched(t *testing.T) {
+	r := newRig(t, 2)
+	r.produce(at(0, 1)...)
+	for _, p := range r.readerOf(defaultBufferBytes).partitions {
+		must.Equal(t, p.untouched, p.number == 0)
+	}
+}
+
+func TestLoginNeedsAMechanism(t *testing.T) {
+	for _, c := range []Connection{{User: "u"}, {Password: "p"}, {PasswordFile: "f"}} {
+		c.Brokers = []string{"127.0.0.1:1"}
+		if _, err := c.Client(time.Second); err == nil {
+			t.Errorf("%+v is accepted", c)
+		}
+	}
+}

@@ -120,6 +120,9 @@ func TestParquetFooterLimit(t *testing.T) {
 	if got := readText(t, ParquetMagic+string(size)+ParquetMagic, "a"); !strings.Contains(got, "its footer has") {
 		t.Errorf("got %s", got)
 	}
+	if got := readText(t, ParquetMagic+string(size)+"half", "a"); strings.Contains(got, "its footer has") {
+		t.Errorf("a file without its end: got %s", got)
+	}
 }
 
 func TestParquetMapsWithOtherNames(t *testing.T) {
