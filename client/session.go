@@ -77,7 +77,7 @@ func (p *Publisher) session(n *node) error {
 	ctx, cancel := context.WithCancelCause(p.ctx)
 	defer cancel(nil)
 
-	replaced := p.client.nodes.source.watch(ctx)
+	replaced, unchanged := p.client.nodes.source.watch(ctx)
 	s, err := p.connect(ctx, n)
 	if err == nil && !p.isOpen() {
 		err = p.takeOver(ctx, n)
@@ -94,7 +94,7 @@ func (p *Publisher) session(n *node) error {
 			err = p.receive(n, s)
 		})
 
-		renew := p.send(ctx, s, replaced)
+		renew := p.send(ctx, s, replaced, unchanged)
 		cancel(nil)
 		err = <-received // the receiver has the most specific error
 		if renew && err != errCallback {
@@ -135,11 +135,10 @@ func (p *Publisher) connect(ctx context.Context, n *node) (publishStream, error)
 //
 // Each token has its own producers. So the outcome of a batch would stay unknown if its token was revoked while it was
 // in flight. A given producer can't change its token, and uses the old one for as long as it can.
-func (p *Publisher) send(ctx context.Context, s publishStream, replaced func() bool) (renew bool) {
+func (p *Publisher) send(ctx context.Context, s publishStream, replaced, unchanged func() bool) (renew bool) {
 	var sent traffic
 	periods := time.NewTicker(trafficPeriod)
 	defer periods.Stop()
-	keepsOldToken := func() bool { return p.given() && replaced() }
 
 	for id := uint64(1); ; {
 		if !p.given() && replaced() {
@@ -151,8 +150,9 @@ func (p *Publisher) send(ctx context.Context, s publishStream, replaced func() b
 			select {
 			case <-p.wake:
 			case <-periods.C:
-				if sent.endPeriod() && !keepsOldToken() {
-					return p.awaitAnswers(ctx)
+				// A stalled publisher sends little too, and without this token, it might get no new stream.
+				if sent.endPeriod() && unchanged() && p.hasNothingToSend() {
+					return true
 				}
 			case <-ctx.Done():
 				return false
@@ -167,6 +167,12 @@ func (p *Publisher) send(ctx context.Context, s publishStream, replaced func() b
 			return false
 		}
 	}
+}
+
+func (p *Publisher) hasNothingToSend() bool {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return len(p.queue)+len(p.open.atomicBatches) == 0
 }
 
 // awaitAnswers waits until no batch is in flight. It returns false if ctx ends first.

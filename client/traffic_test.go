@@ -2,6 +2,7 @@ package client
 
 import (
 	"context"
+	"errors"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
@@ -25,7 +26,14 @@ func TestCalmPublisherFreesItsWindow(t *testing.T) {
 			}
 			return open(ctx, d, c, method, o...)
 		})
-		c := newCluster(t, 1).dial(t, Options{DialOptions: []grpc.DialOption{count}})
+		var hasNoToken atomic.Bool
+		source := func(context.Context) (string, error) {
+			if hasNoToken.Load() {
+				return "", errors.New("the vault is down")
+			}
+			return "secret", nil
+		}
+		c := newCluster(t, 1).dial(t, Options{DialOptions: []grpc.DialOption{count}, TokenSource: source})
 		p := must.Get(c.Publisher(PublisherOptions{OnWait: func(w Wait) { t.Errorf("it reports a wait: %v", w) }}))
 		publishEachSecond := func(bytes int) {
 			for range 22 {
@@ -42,6 +50,12 @@ func TestCalmPublisherFreesItsWindow(t *testing.T) {
 		publishEachSecond(100 << 10)
 		publishEachSecond(10)
 		time.Sleep(time.Minute)
+		must.Equal(t, streams.Load(), 3)
+
+		publishEachSecond(100 << 10)
+		hasNoToken.Store(true)
+		time.Sleep(time.Minute)
+		publishEachSecond(10)
 		must.Equal(t, streams.Load(), 3)
 		must.OK(t, p.Close(t.Context()))
 	})
