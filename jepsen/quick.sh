@@ -6,7 +6,7 @@
 set -eu
 GO=${GO:-go}
 
-launchers='chorale/(jepsen/procs|jepsen/sim/deterministic|internal/installed)'
+launchers="$($GO list -m)/(jepsen/procs|jepsen/sim/deterministic|internal/installed)"
 tests=$($GO list -test -f '{{.ImportPath}} {{join .Deps " "}} ' ./... | grep '^[^ ]*\.test ')
 packages() { sed 's/\.test .*//'; }
 cacheable=$(echo "$tests" | grep -vE " $launchers " | packages)

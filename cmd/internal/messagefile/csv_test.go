@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"io"
 	"math/rand/v2"
+	"os"
 	"os/exec"
 	"strings"
 	"testing"
@@ -194,7 +195,8 @@ func TestRandomTables(t *testing.T) {
 	if _, err := exec.LookPath("python3"); err != nil {
 		t.Skip("Python's writer needs python3")
 	}
-	python := exec.CommandContext(t.Context(), "python3", "-B", "testdata/write_csv.py")
+	writer := string(must.Get(os.ReadFile("testdata/write_csv.py"))) // so Go's cache sees a change
+	python := exec.CommandContext(t.Context(), "python3", "-c", writer)
 	python.Stdin = bytes.NewReader(must.Get(json.Marshal(tables)))
 	var written [][]string
 	must.OK(t, json.Unmarshal(must.Get(python.Output()), &written))
