@@ -96,7 +96,9 @@ func (c *column) openBytes(file io.ReaderAt, m *format.ColumnMetaData, headers *
 
 // width returns the bytes of an unpacked value. Text has an offset, and a dictionary's value has an index.
 func (c *column) width(e format.Encoding) int64 {
-	if c.Type().Kind() == parquet.ByteArray || e == format.PlainDictionary || e == format.RLEDictionary {
+	//lint:ignore SA1019 DuckDB still writes PlainDictionary.
+	isIndex := e == format.PlainDictionary || e == format.RLEDictionary
+	if isIndex || c.Type().Kind() == parquet.ByteArray {
 		return 4
 	}
 	return int64(max(4, c.Type().EstimateSize(1)))
