@@ -31,8 +31,8 @@ simulated='./jepsen/sim ./jepsen/mutations'
 e2e=./jepsen/e2e
 e2e_with_race='^Test(Scenarios|Application|Attach)$'
 
-# These tests count what something costs at a large size, or cover days of virtual time. Each would take up to minutes
-# with the detector, and smaller tests run the same goroutines with it. So they run only without it.
+# These tests count costs at a large size, try every case of a kind, or cover days of virtual time. Each would take up
+# to minutes with the detector, so they run only without it.
 costly=(
   CrowdOfSlowReaders RewriteOfColdFiles SteadyReadersTakeLongTurns WarmIndexes WarmIndexesLeaveRoom RequestsOfEverything
   LargeReaderIsNotDirect DirectReadNeedsNoMoreDiskReads ExplainAgainstReading EveryFlippedBit EveryLength
@@ -47,7 +47,7 @@ costly=(
 )
 costly_tests="Test($(IFS='|' && echo "${costly[*]}"))"
 
-# Each of these starts dozens of processes in four languages. Beside other tests, those would starve.
+# This package starts dozens of processes in four languages. Beside other tests, those would starve.
 crowded='./client/suite'
 
 listed=$($GO list $sequential $large $simulated $e2e $crowded) || exit 1

@@ -94,7 +94,7 @@ var (
 		"If that import was interrupted, the cluster has the first messages of that version, up to the interruption: " +
 		"repeat it with the unchanged file and flags. If it has used --skip-bad, the cluster has all but the skipped " +
 		"lines: import a file with only those.\nTo store all lines of this file, choose a new --name. " +
-		"To have them only once, first delete the topics of the earlier version")
+		"To have them only once, first delete their topics, but only if those have no other messages that you need")
 
 	errRefusedBefore = errors.New("the import is incomplete: the cluster has refused lines of an earlier run. They are " +
 		"missing, although the summary counts them as stored before. Use chorale publish for them")
