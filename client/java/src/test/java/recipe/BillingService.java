@@ -1,5 +1,6 @@
 package recipe;
 
+import chorale.ChoraleException;
 import chorale.Client;
 import chorale.ConsumerOptions;
 import chorale.DialOptions;
@@ -12,6 +13,7 @@ import io.micrometer.core.instrument.MeterRegistry;
 import io.micrometer.core.instrument.binder.MeterBinder;
 import java.time.Duration;
 import java.util.concurrent.CompletableFuture;
+import org.springframework.beans.factory.annotation.Value;
 import org.springframework.boot.health.contributor.Health;
 import org.springframework.boot.health.contributor.HealthIndicator;
 import org.springframework.context.SmartLifecycle;
@@ -36,13 +38,18 @@ class BillingService implements SmartLifecycle, HealthIndicator, MeterBinder {
 
     private final Client client;
     private final Handler handler;
+    private final Duration maxLag;
     private final GroupConsumer consumer;
     private volatile CompletableFuture<Void> run;
 
-    BillingService(Client client, Handler handler) {
+    BillingService(Client client, Handler handler, @Value("${billing.max-lag:1m}") Duration maxLag) {
         this.client = client;
         this.handler = handler;
-        consumer = client.consumer(new ConsumerOptions("shop/billing", "shop/orders/**").deadLetter("shop/failed"));
+        this.maxLag = maxLag;
+
+        // All topics below shop/orders/ID share a slot, so an order's events stay in order. A failing event blocks only
+        // its slot. With dead letters, the order's later events would go ahead without it.
+        consumer = client.consumer(new ConsumerOptions("shop/billing", "shop/orders/**").slots(16).keyLevels(3));
     }
 
     @Override
@@ -65,14 +72,24 @@ class BillingService implements SmartLifecycle, HealthIndicator, MeterBinder {
         return false; // a consumer runs only once, so Spring's tests must not stop it and start it again
     }
 
+    /** Also reports a blocked slot of any member. A restart doesn't unblock it, so this is no liveness probe. */
     @Override
     public Health health() {
         State state = client.state();
-        Health.Builder health = state == State.CONNECTED && isRunning() ? Health.up() : Health.down();
+        Health.Builder health = state == State.CONNECTED && isRunning() ? healthByLag() : Health.down();
         if (run != null && run.isCompletedExceptionally()) {
             health.withException(run.exceptionNow());
         }
         return health.withDetail("state", state).withDetail("slots", consumer.slots()).build();
+    }
+
+    private Health.Builder healthByLag() {
+        try {
+            Duration age = consumer.lag().age();
+            return (age.compareTo(maxLag) <= 0 ? Health.up() : Health.down()).withDetail("lag", age);
+        } catch (ChoraleException e) {
+            return Health.down(e);
+        }
     }
 
     @Override
@@ -81,7 +98,6 @@ class BillingService implements SmartLifecycle, HealthIndicator, MeterBinder {
         FunctionCounter.builder("chorale.retries", client, c -> c.stats().retries()).register(meters);
         FunctionCounter.builder("chorale.handled", consumer, c -> c.stats().handled()).register(meters);
         FunctionCounter.builder("chorale.failures", consumer, c -> c.stats().failures()).register(meters);
-        FunctionCounter.builder("chorale.dead.letters", consumer, c -> c.stats().deadLetters()).register(meters);
         Gauge.builder("chorale.lag", this, BillingService::lag).register(meters);
     }
 

@@ -3,13 +3,16 @@ package recipe;
 import static org.junit.jupiter.api.Assertions.assertEquals;
 
 import chorale.Client;
+import chorale.Delivery;
 import chorale.DialOptions;
 import chorale.Handler;
 import chorale.Message;
+import chorale.PermanentException;
 import chorale.State;
 import chorale.TestCluster;
 import io.micrometer.core.instrument.simple.SimpleMeterRegistry;
 import java.util.List;
+import java.util.concurrent.atomic.AtomicBoolean;
 import java.util.function.BooleanSupplier;
 import org.junit.jupiter.api.AutoClose;
 import org.junit.jupiter.api.Test;
@@ -17,10 +20,11 @@ import org.junit.jupiter.api.Timeout;
 import org.junit.jupiter.api.condition.EnabledIfEnvironmentVariable;
 import org.springframework.boot.Banner;
 import org.springframework.boot.builder.SpringApplicationBuilder;
+import org.springframework.boot.health.contributor.Health;
 import org.springframework.boot.health.contributor.Status;
 import org.springframework.context.support.GenericApplicationContext;
 
-/** Runs the recipe in Spring Boot, through an outage of its cluster. */
+/** Runs the recipe in Spring Boot, through a failing event and an outage of its cluster. */
 @EnabledIfEnvironmentVariable(named = "CHORALE_BINARY", matches = ".+")
 @Timeout(300)
 class BillingServiceTest {
@@ -33,11 +37,22 @@ class BillingServiceTest {
         }
     }
 
+    private List<String> invoices() {
+        return cluster.client().load("shop/invoices").messages().stream().map(Delivery::text).toList();
+    }
+
     @Test
     void reportsItsHealthAndItsMeters() throws Exception {
-        Handler handler = input -> List.of(Message.of("shop/invoices", input.message().payload()));
+        var broken = new AtomicBoolean(true);
+        Handler handler = input -> {
+            String topic = input.message().topic();
+            if (broken.get() && topic.equals("shop/orders/7/new")) {
+                throw new PermanentException("the test fails this event");
+            }
+            return List.of(Message.of("shop/invoices", topic));
+        };
         var application = new SpringApplicationBuilder(BillingService.class).bannerMode(Banner.Mode.OFF)
-                .initializers((GenericApplicationContext context) -> {
+                .properties("billing.max-lag=100ms").initializers((GenericApplicationContext context) -> {
                     context.registerBean(DialOptions.class, cluster::dialOptions);
                     context.registerBean(Handler.class, () -> handler);
                 });
@@ -49,8 +64,19 @@ class BillingServiceTest {
             var meters = new SimpleMeterRegistry();
             service.bindTo(meters); // Spring Boot's actuator does that
 
-            cluster.client().publish(Message.of("shop/orders/7", "order"));
-            awaitThat(() -> meters.get("chorale.handled").functionCounter().count() >= 1);
+            // Order 8 is in another slot, so only order 7 waits for its failing event.
+            for (String event : List.of("7/new", "7/fill", "8/new")) {
+                cluster.client().publish(Message.of("shop/orders/" + event, ""));
+            }
+            awaitThat(() -> !invoices().isEmpty());
+            assertEquals(List.of("shop/orders/8/new"), invoices());
+            awaitThat(() -> {
+                Health health = service.health();
+                return health.getStatus().equals(Status.DOWN) && health.getDetails().containsKey("lag");
+            });
+
+            broken.set(false);
+            awaitThat(() -> meters.get("chorale.handled").functionCounter().count() >= 3);
             awaitThat(() -> meters.get("chorale.lag").gauge().value() == 0);
             awaitThat(() -> service.health().getStatus().equals(Status.UP));
 
@@ -60,6 +86,6 @@ class BillingServiceTest {
             awaitThat(() -> service.health().getStatus().equals(Status.UP));
         }
         assertEquals(State.CLOSED, client.state());
-        assertEquals(1, cluster.client().load("shop/invoices").messages().size());
+        assertEquals(List.of("shop/orders/8/new", "shop/orders/7/new", "shop/orders/7/fill"), invoices());
     }
 }
