@@ -63,6 +63,15 @@ func (r *Reader) await(out *scan.Output, start func() *scan.Early) {
 	}
 }
 
+// readAheadInTime calls readAhead once the reader's scan is near its end. Opening a range in the background is work
+// outside admission control. If each large reader of a crowd began with it, the last would wait longer for its first
+// message.
+func (r *Reader) readAheadInTime() {
+	if last, near := r.scan.NearEnd(); near {
+		r.readAhead(r.h.view.Load(), last)
+	}
+}
+
 // readAhead starts to open the ranges after a seq. It ignores errors, because the reader gets them when it reaches the
 // range. It stops where the reader must stop, at the end of the manifest, or when a.depth ranges are open. Ranges
 // without a file for the reader's topics cost nothing, and don't count.

@@ -8,7 +8,8 @@ import (
 )
 
 // A reader first assumes that it wants little, and reads its next ranges together, with one direct read
-// (scan/direct.go). If they have too much, it opens a scan for each range from then on.
+// (scan/direct.go). That takes as many of them as it can. If one range alone has too much, the reader opens a scan for
+// each range from then on.
 
 // ErrMustWait is returned to an impatient owner; see Owner.
 var ErrMustWait = scan.ErrMustWait
@@ -16,7 +17,7 @@ var ErrMustWait = scan.ErrMustWait
 // readDirect tries to set r.scan to a direct read of the next ranges. Its results are those of step, but 0 without an
 // error means that the next range needs a scan of its own.
 func (r *Reader) readDirect(v *view) (int64, error) {
-	mayBeSmall := !r.large && r.h.scanner.Direct > 0 && r.q.Only == nil && !r.q.WantsAll()
+	mayBeSmall := !r.large && r.h.scanner.Direct > 0 && !r.q.WantsAll()
 	if !mayBeSmall || len(r.ahead.ranges) > 0 {
 		return 0, nil
 	}
@@ -35,11 +36,18 @@ func (r *Reader) readDirect(v *view) (int64, error) {
 		return 1, nil // the next step uses a newer view
 	case errors.Is(err, scan.ErrTooLarge):
 		r.q.BytesExamined = before // the scans examine the same indexes
-	case ranges == 1 || !errors.Is(err, ErrCorrupt) && !errors.Is(err, ErrNotHere):
+	case ranges == 1:
 		return 0, err
 	}
+	return r.leaveDirect(err)
+}
 
-	// After damage, scans deliver the ranges before the damaged file.
+// leaveDirect makes the reader continue with scans if they can get further than a direct read that has failed. After
+// damage, they deliver the ranges before the damaged file. Its results are those of step.
+func (r *Reader) leaveDirect(err error) (int64, error) {
+	if !errors.Is(err, scan.ErrTooLarge) && !errors.Is(err, ErrCorrupt) && !errors.Is(err, ErrNotHere) {
+		return 0, err
+	}
 	r.large = true
 	return 1, nil
 }

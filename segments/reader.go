@@ -17,7 +17,7 @@ import (
 //
 // It takes the next message from a memtable if one has it. Otherwise it opens a scan.Scan on the files of that range.
 // The scan loads one window at a time: the wanted messages of consecutive seqs, sorted in memory. A small reader gets
-// one window for many ranges; see direct.go. A reader that stalls gives its window and its files back, and loads them
+// one scan for many ranges; see direct.go. A reader that stalls gives its window and its files back, and loads them
 // again at the next Read.
 type Reader struct {
 	h    *History
@@ -244,10 +244,12 @@ func (r *Reader) openRange(v *view, out *scan.Output) (int64, error) {
 	x, _, err := r.choose(v, r.pos+1)
 
 	if early := r.openedAhead(); early != nil {
-		r.readAhead(v, early.Last)
-		if early.Remote() && early.Waiting() != nil {
-			r.ahead.awaited = early
-			return 0, nil
+		if early.Remote() {
+			r.readAhead(v, early.Last)
+			if early.Waiting() != nil {
+				r.ahead.awaited = early
+				return 0, nil
+			}
 		}
 
 		// If the reader hasn't waited for it, an error may be old. The range is then opened again.
@@ -265,8 +267,8 @@ func (r *Reader) openRange(v *view, out *scan.Output) (int64, error) {
 			r.serial = 0
 			return 1, nil
 		}
-		r.readAhead(v, x.Last)
 		if x.Remote() {
+			r.readAhead(v, x.Last)
 			r.await(out, func() *scan.Early { return r.h.scanner.OpenRemote(r.q, x, r.pos) })
 			return 0, nil
 		}
@@ -286,6 +288,7 @@ func (r *Reader) openRange(v *view, out *scan.Output) (int64, error) {
 		r.ahead.adapted = x.Last
 		r.ahead.adapt(r.scan.Ahead() + int(r.q.BytesExamined-before))
 	}
+	r.readAheadInTime()
 	return r.q.BytesExamined - before + 1, nil
 }
 
@@ -347,6 +350,9 @@ func (r *Reader) stepFile(out *scan.Output) (int64, error) {
 	n, err := c.Load()
 	if err != nil {
 		r.closeScan()
+		if c.IsDirect() {
+			return r.leaveDirect(err)
+		}
 		return 0, err
 	}
 	if c.Waiting() != nil {
@@ -356,6 +362,7 @@ func (r *Reader) stepFile(out *scan.Output) (int64, error) {
 	r.stall.blocking = 0
 	if isComplete := c.End() != end; isComplete {
 		r.loaded = c.End()
+		r.readAheadInTime()
 	}
 	return n + 1, nil
 }

@@ -267,6 +267,8 @@ func (w oneTopic) Within(id uint32, first, _ uint64) (uint64, bool) { return fir
 
 func (w oneTopic) Overlaps(_, _ uint64) bool { return true }
 
+func (w oneTopic) Topics(_, _ uint64) *topic.Filters { return nil }
+
 // TestSingleMessagesFromTheStore checks that a reader with Only reads ahead like any other. Time is virtual.
 func TestSingleMessagesFromTheStore(t *testing.T) {
 	const ranges = 150

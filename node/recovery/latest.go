@@ -63,9 +63,12 @@ func (c *Cursor) FindingValues() bool {
 
 // valueBytes returns about how much memory the cursor takes for the values of single topics.
 func (c *Cursor) valueBytes() (n int64) {
-	const mapEntry, id, value = 32, 4, 16
+	const mapEntry, id, value, listed = 32, 4, 16, 256
 	if c.latest != nil {
 		n += int64(len(c.latest.earlier)) * mapEntry
+		if values := c.latest.values; values != nil {
+			n += int64(len(values.list)) * listed // with its share of the filters
+		}
 	}
 	if g := c.ledger; g != nil {
 		n += int64(len(g.topics))*id + int64(len(g.due)+len(g.queued))*value
@@ -91,6 +94,9 @@ func (c *Cursor) findValues(ctx context.Context) error {
 		return nil
 	}
 
+	if l.search == nil {
+		l.values.nameOf = nil // its view would keep forgotten names in memory
+	}
 	if l.search == nil && c.ledger != nil {
 		c.openLedger()
 	}
@@ -146,6 +152,9 @@ func (c *Cursor) markValues() error {
 	if ids, ok := c.sel.View().FindFew(c.filters); ok {
 		c.examined += int64(len(ids))
 		l.values = newValueSet(l.start, l.seq, jumps, len(ids), l.last.Topics, l.valueOf)
+		if len(ids) <= maxListed {
+			l.values.nameOf = names.Name
+		}
 		for _, id := range ids {
 			if id < l.last.Topics {
 				mark(id)
@@ -192,8 +201,33 @@ func (c *Cursor) estimateMatches(n uint32) (matches int) {
 	return matches
 }
 
-// readLatest is like read, but skips everything except values.
-func (c *Cursor) readLatest(dst []byte, limit int) (_ []byte, p message.Progress, err error) {
+// These limit the work of one read of scattered values: its intervals, and the bytes that it examines.
+const intervalsPerRead, examinedPerRead = 128, 4 << 20
+
+// readLatest is like read, but skips everything except values. It goes on until it has filled half of the limit, so
+// values that lie far apart share a frame.
+func (c *Cursor) readLatest(dst []byte, limit int) ([]byte, message.Progress, error) {
+	l, start, count, examined := c.latest, len(dst), 0, c.examined
+	for i := 1; ; i++ {
+		before, kept := c.pos, len(dst)
+		more, p, err := c.readValues(dst, limit-(kept-start))
+		if count > 0 && len(more)-start > limit { // only the first record may exceed the limit
+			c.closeReader()
+			c.latest, c.pos = l, before
+			return more[:kept], message.Progress{Count: count, Scanned: c.pos}, nil
+		}
+		dst, count = more, count+p.Count
+
+		canGoOn := err == nil && c.latest != nil && c.pos > before && !c.Waiting()
+		hasDoneEnough := len(dst)-start >= limit/2 || i == intervalsPerRead || c.examined-examined >= examinedPerRead
+		if !canGoOn || hasDoneEnough {
+			return dst, message.Progress{Count: count, Scanned: c.pos}, err
+		}
+	}
+}
+
+// readValues reads values from the files, or else from the next interval that has some.
+func (c *Cursor) readValues(dst []byte, limit int) (_ []byte, p message.Progress, err error) {
 	l, start := c.latest, len(dst)
 	from, to := l.values.nextInterval(c.pos) // (from, to] is worth reading, and (c.pos, from] has no value
 	if from > c.pos {
@@ -207,7 +241,8 @@ func (c *Cursor) readLatest(dst []byte, limit int) (_ []byte, p message.Progress
 	case from == to: // no value is left
 	case from+1 < first:
 		c.useFiles().Skip(from)
-		dst, _, err = c.readHistory(dst, limit, min(to, first-1))
+		to = max(to, c.source.History.Manifest().End()) // files have indexes with which the reader itself skips
+		dst, _, err = c.readHistory(dst, limit, min(to, l.seq, first-1))
 	default:
 		dst, _, err = c.readTip(dst, int(min(uint64(limit), (to-from)*typicalRecordBytes)))
 	}

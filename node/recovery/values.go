@@ -2,8 +2,10 @@ package recovery
 
 import (
 	"math/bits"
+	"sync"
 
 	"chorale/internal/jump"
+	"chorale/internal/topic"
 )
 
 // maxBucketsPerValue and minBuckets determine the size of valueSet.buckets. Tests lower them.
@@ -15,6 +17,8 @@ const (
 	// maxIntervals limits how many intervals of seqs nextInterval returns in total. The cursor reads each without
 	// skipping. That costs a read and a response, so very short distances between values aren't worth skipping.
 	maxIntervals = 16 << 10
+	// maxListed is the number of topics up to which a set lists its values.
+	maxListed = 2048
 )
 
 // valueSet says which messages in the seqs (start, end] are values. A topic's value is its last message up to end.
@@ -37,6 +41,17 @@ type valueSet struct {
 	zoneShift int
 
 	from, to uint64 // the last result of nextInterval
+
+	// A small set also lists its values, so that a reader searches each range only for the topics that end there.
+	nameOf func(id uint32) string // if it isn't nil, add extends the list
+	list   []namedValue
+	mu     sync.Mutex                   // guards topics
+	topics map[[2]uint64]*topic.Filters // the results of Topics
+}
+
+type namedValue struct {
+	seq  uint64
+	name string
 }
 
 // newValueSet returns an empty set for about n values, whose topic IDs are below idLimit.
@@ -70,6 +85,10 @@ func (s *valueSet) add(id uint32, seq uint64) {
 		*page = new([zonePage]uint8)
 	}
 	(*page)[id%zonePage] = s.zone(seq)
+
+	if s.nameOf != nil {
+		s.list = append(s.list, namedValue{seq, s.nameOf(id)})
+	}
 }
 
 // zoneOf returns the zone of a topic's value, or 0 if the topic has none.
@@ -109,6 +128,31 @@ func (s *valueSet) Overlaps(first, last uint64) bool {
 	first = max(first, s.start+1)
 	last = min(last, s.end)
 	return first <= last && s.skip(first-1) < last
+}
+
+// Topics returns filters for the topics whose values are in [first, last]. It returns nil if the set has no list.
+func (s *valueSet) Topics(first, last uint64) *topic.Filters {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	f, known := s.topics[[2]uint64{first, last}]
+	if known || s.list == nil {
+		return f
+	}
+
+	var names []string
+	for _, v := range s.list {
+		if first <= v.seq && v.seq <= last {
+			names = append(names, v.name)
+		}
+	}
+	if len(names) > 0 {
+		f, _ = topic.ParseFilters(names...) // not each name is a valid filter; the reader then uses its own
+	}
+	if s.topics == nil {
+		s.topics = make(map[[2]uint64]*topic.Filters)
+	}
+	s.topics[[2]uint64{first, last}] = f
+	return f
 }
 
 // nextInterval returns the next seqs after pos that are worth reading: (from, to]. There is no value in (pos, from].

@@ -24,7 +24,7 @@ import (
 type piece struct {
 	extent
 	at     int         // decoded size of the pieces before it
-	cached cachedBlock // has no records unless a direct read has found it
+	cached cachedBlock // has no records unless Scan.newPiece has found it
 	done   bool
 }
 
@@ -35,7 +35,8 @@ func (c *Scan) readBlocks(blocks []extent) error {
 		if err := c.openHandle(e.part); err != nil {
 			return err
 		}
-		pieces[i] = piece{extent: e, at: at}
+		pieces[i] = c.newPiece(e)
+		pieces[i].at = at
 		at += int(e.Bytes)
 	}
 	return c.decodeAll(pieces)
@@ -114,6 +115,7 @@ func (c *Scan) addWanted(e extent, k *chunk, records []byte) error {
 			return e.part.file.Damage(e.Off, fmt.Errorf("seq %d doesn't belong to the block", r.Seq()))
 		case r.Seq() <= c.end || seq > uint64(l.end): // it belongs to another window
 		case !e.supplies(r.Topic()):
+		case c.q.Only != nil && e.hot && !c.q.Only.Has(r.Topic(), r.Seq()): // the cache has whole blocks
 		case c.q.Only != nil || (e.part.mayWant(r.Topic()) && c.q.sel.Match(r.Topic())):
 			c.w.add(k, uint32(seq), records[:len(records)-len(rest)])
 		default:
@@ -134,10 +136,10 @@ const leastCachedBytes = 8 << 10
 
 // cacheable reports whether a block is worth caching. One that compressed poorly isn't: decoding it again costs less
 // than allocating memory for it. Nor is any block if Query.Only is set, because the scan then decodes just a part of
-// it. A direct read has so few blocks that each system call counts, so it caches all that are hot.
+// it. A block from which the reader picks is cached if it is hot; see shared.go.
 func (c *Scan) cacheable(e extent) bool {
 	switch {
-	case c.direct:
+	case c.direct || c.picks(e):
 		return e.hot
 	case e.Stored > e.Bytes/4*3 || c.q.Only != nil:
 		return false
@@ -153,7 +155,7 @@ func (c *Scan) cacheable(e extent) bool {
 
 // cached reports whether the scan can take a block from the cache.
 func (c *Scan) cached(e extent) bool {
-	return c.cacheable(e) && c.Cache.blocks.has(key{e.part.file, e.Off})
+	return (c.picks(e) || c.cacheable(e)) && c.Cache.blocks.has(key{e.part.file, e.Off})
 }
 
 // misses reports whether the heads of a block show that it has no record in the window. That is true of most blocks if
@@ -233,10 +235,10 @@ func (d *decoder) records(pieces []piece, buf []byte, patient bool) ([]byte, err
 			d.spared += int64(e.Bytes) - int64(e.Stored)
 			return buf, nil
 		}
-		if c.q.Only != nil {
+		if c.q.Only != nil && !e.hot {
 			return e.part.file.DecompressOnly(buf, *e.Block, b, c.q.Only.Has)
 		}
-		if c.direct && !e.hot && e.Topics > 1 {
+		if !e.hot && e.Topics > 1 && c.picks(e) {
 			return e.part.file.DecompressOnly(buf, *e.Block, b, func(id uint32, _ uint64) bool { return e.part.mayWant(id) })
 		}
 		return e.part.file.Decompress(buf, *e.Block, b)
@@ -251,7 +253,7 @@ func (d *decoder) records(pieces []piece, buf []byte, patient bool) ([]byte, err
 		b := newCachedBlock(records, e.Topics)
 		return b, b.memory(), err
 	}
-	if c.direct {
+	if e.hot {
 		b, err := c.Cache.blocks.getAlone(key{e.part.file, e.Off}, load)
 		return b.appendWanted(buf, e.part), err
 	}

@@ -2,7 +2,6 @@ package scan
 
 import (
 	"errors"
-	"maps"
 	"math/bits"
 	"slices"
 	"sync"
@@ -11,27 +10,26 @@ import (
 	"chorale/segments/format"
 )
 
-// This file finds the wanted blocks in each file (part) of a scan. The topic index gives the numbers of a topic's
+// This file reads the indexes of each file (part) of a scan. The topic index gives the numbers of a topic's
 // blocks, and the block index gives their offsets and seqs. Both are trees: the file's directory lists pages, a page's
 // table lists leaves, and the leaves have the entries. A page's body is all its leaves. All levels are cached.
 
 // pagesAhead is how many pages of an index a scan requests at a time.
 const pagesAhead = 128
 
-// blockSet is a set of blocks. It has a bitmap for each page of the block index that has any. nil is the set of all
-// blocks of the row groups.
-type blockSet map[uint32]*pageSet
+// blockSet is a set of blocks. It has an element for each page of the block index, which is nil if the page has none of
+// them. nil is the set of all blocks of the row groups.
+type blockSet []*pageSet
 
 // pageSet has a bit for each block of each leaf.
 type pageSet [format.PageLeaves]uint16
 
 func (s blockSet) add(block uint32) {
-	page := s[block/format.PageBlocks]
-	if page == nil {
-		page = new(pageSet)
-		s[block/format.PageBlocks] = page
+	page := &s[block/format.PageBlocks]
+	if *page == nil {
+		*page = new(pageSet)
 	}
-	page.add(block)
+	(*page).add(block)
 }
 
 func (s *pageSet) add(block uint32) {
@@ -40,9 +38,24 @@ func (s *pageSet) add(block uint32) {
 
 func (s blockSet) len() (n int) {
 	for _, page := range s {
-		n += page.len()
+		if page != nil {
+			n += page.len()
+		}
 	}
 	return n
+}
+
+// list returns the numbers of the blocks, ascending.
+func (s blockSet) list() []uint32 {
+	numbers := make([]uint32, 0, s.len())
+	for page, set := range s {
+		for leaf := 0; set != nil && leaf < len(set); leaf++ {
+			for rest := set[leaf]; rest != 0; rest &= rest - 1 {
+				numbers = append(numbers, uint32(page*format.PageBlocks+leaf*format.LeafBlocks+bits.TrailingZeros16(rest)))
+			}
+		}
+	}
+	return numbers
 }
 
 func (s pageSet) len() (n int) {
@@ -55,7 +68,7 @@ func (s pageSet) len() (n int) {
 // wantedIn returns the wanted blocks of a page of the block index. It must have some.
 func (p *part) wantedIn(page int) (s pageSet) {
 	if p.wanted != nil {
-		return *p.wanted[uint32(page)]
+		return *p.wanted[page]
 	}
 
 	for i := range s {
@@ -238,12 +251,18 @@ func (c *Scan) block(p *part, number uint32) (*format.Block, error) {
 // eachTopic passes the matching topics of a file to the callback, in tree order. It reads only the leaves that may
 // have such topics.
 func (c *Scan) eachTopic(p *part, f *topic.Filters, use func(*format.Topic) error) error {
+	return c.eachTopicPage(p, f, func(page int) error { return c.eachTopicIn(p, f, page, use) })
+}
+
+// eachTopicPage passes the pages of a topic index that may have matching topics to the callback. It requests them
+// ahead.
+func (c *Scan) eachTopicPage(p *part, f *topic.Filters, use func(page int) error) error {
 	pages := p.dir.Search(f)
 	for i, page := range pages {
 		if i%pagesAhead == 0 {
 			c.prefetchTopics(p, pages[i:min(i+pagesAhead, len(pages))])
 		}
-		if err := c.eachTopicIn(p, f, page, use); err != nil {
+		if err := use(page); err != nil {
 			return err
 		}
 	}
@@ -278,82 +297,4 @@ func (c *Scan) eachTopicIn(p *part, f *topic.Filters, page int, use func(*format
 		}
 		return err
 	})
-}
-
-// search finds the blocks of a file that may have wanted messages after the scan's position, in both orders. It needs
-// no topic index if the whole file is wanted.
-func (c *Scan) search(p *part) error {
-	if c.q.covers(&p.file.Meta) {
-		return nil
-	}
-
-	p.wanted = blockSet{}
-	if p.dir.HasProjection() {
-		p.projected = &projectedRead{blocks: blockSet{}}
-	}
-	err := c.eachTopic(p, c.q.filters, func(t *format.Topic) error { return c.want(p, t) })
-	p.leaves = nil
-	return err
-}
-
-// addPages adds the pages of a file's block index that have wanted blocks to c.pages.
-func (c *Scan) addPages(p *part) {
-	add := func(page int) {
-		if p.dir.BlockPages[page].Last >= c.start() {
-			c.pages = append(c.pages, p.pageRef(page))
-		}
-	}
-
-	if p.wanted == nil {
-		for page := range p.dir.RowGroupPages() {
-			add(page)
-		}
-	}
-	for _, page := range slices.Sorted(maps.Keys(p.wanted)) {
-		add(int(page))
-	}
-}
-
-// want adds the wanted blocks of a matching topic to p.wanted.
-func (c *Scan) want(p *part, t *format.Topic) error {
-	if t.Last <= c.end {
-		return nil
-	}
-	if c.q.Only != nil {
-		return c.wantOne(p, t)
-	}
-
-	p.listTopic(t.ID)
-	for block := range t.Blocks() {
-		p.wanted.add(block)
-	}
-	c.planProjected(p, t)
-	return nil
-}
-
-// wantOne adds the block that has the topic's message from Query.Only, if there is one, to p.wanted.
-// Only is set in a read of the latest values.
-func (c *Scan) wantOne(p *part, t *format.Topic) error {
-	seq, ok := c.q.Only.Within(t.ID, max(t.First, c.end+1), t.Last)
-	if !ok {
-		return nil
-	}
-
-	at := uint32(seq - c.first)
-	found := uint32(0)
-	for found = range t.Blocks() {
-		page := int(found / format.PageBlocks)
-		if seq == t.Last || p.dir.BlockPages[page].Last < at { // the last message is in the last block
-			continue
-		}
-		b, err := c.block(p, found)
-		if err != nil {
-			return err
-		}
-		if b.Last >= at {
-			break
-		}
-	}
-	p.wanted.add(found)
-	return nil
 }

@@ -62,17 +62,11 @@ func (c *Scan) mayProject() bool {
 	return c.Order == Projection || (c.Order == Cheaper && c.wantedBytes <= c.Budget.limit/projectionShare)
 }
 
-// planProjected notes what a wanted topic would cost if its file were read with the projection.
-func (c *Scan) planProjected(p *part, t *format.Topic) {
+// planProjected notes what a wanted topic would cost if its file were read with the projection. The caller adds
+// its blocks.
+func (c *Scan) planProjected(p *part, t format.TopicVolume, projected bool) {
 	c.wantedBytes += int64(portion(t.Bytes, t.First, t.Last, c.end+1, c.last).Estimate)
-	if p.projected == nil || !c.mayProject() {
-		return
-	}
-
-	for block := range t.GatheredBlocks() {
-		p.projected.blocks.add(block)
-	}
-	if t.Projected() {
+	if projected && p.projected != nil && c.mayProject() {
 		// A read of a part of the range also decodes the rest of the blocks in which it begins and ends.
 		wanted := portion(t.Bytes, t.First, t.Last, c.end+1, c.likelyLast()).Estimate
 		p.projected.bytes += int64(min(wanted+format.BlockBytes, t.Bytes))
@@ -113,11 +107,14 @@ func (c *Scan) prefersProjection(p *part) bool {
 // reads estimates how many reads some blocks take, for the seqs that the reader needs.
 func (c *Scan) reads(p *part, blocks blockSet) (n int) {
 	for number, set := range blocks {
+		if set == nil {
+			continue
+		}
 		page, base := p.dir.BlockPages[number], p.file.Meta.First
 		needed := portion(set.pieces(), base+uint64(page.First), base+uint64(page.Last), c.end+1, c.likelyLast())
 
 		// A page can have several row groups, of which the reader needs some. But a piece of the projection spans them all.
-		if inRowGroups := int(number) < p.dir.RowGroupPages(); inRowGroups {
+		if inRowGroups := number < p.dir.RowGroupPages(); inRowGroups {
 			n += int(needed.Estimate)
 		} else {
 			n += int(needed.High)

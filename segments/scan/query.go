@@ -1,6 +1,7 @@
 package scan
 
 import (
+	"cmp"
 	"math"
 
 	"chorale/internal/topic"
@@ -55,6 +56,8 @@ type Wanted interface {
 	Within(id uint32, first, last uint64) (seq uint64, ok bool)
 	// Overlaps reports whether the set may have a message whose seq is in [first, last].
 	Overlaps(first, last uint64) bool
+	// Topics returns filters for at least the topics whose message has a seq in [first, last], or nil if they are many.
+	Topics(first, last uint64) *topic.Filters
 }
 
 // NewQuery returns a query for the selected topics.
@@ -94,7 +97,16 @@ func (q *Query) WantsAll() bool { return q.filters.AllOrdinary() }
 // It needs only the manifest. A placeholder stands for a range without messages.
 func (q *Query) Concerns(m *manifest.FileMeta) bool {
 	return !m.Placeholder() && q.filters.Overlaps(m.FirstTopic, m.LastTopic) &&
-		(q.Only == nil || q.Only.Overlaps(m.First, m.Last))
+		(q.Only == nil || (q.Only.Overlaps(m.First, m.Last) && q.filtersFor(m).Overlaps(m.FirstTopic, m.LastTopic)))
+}
+
+// filtersFor returns the filters with which to search a file. A topic's value is in only one range, so a read of the
+// latest values needn't look for the topic in the others.
+func (q *Query) filtersFor(m *manifest.FileMeta) *topic.Filters {
+	if q.Only == nil {
+		return q.filters
+	}
+	return cmp.Or(q.Only.Topics(m.First, m.Last), q.filters)
 }
 
 // covers reports whether all blocks of a file are read. For a reader of all ordinary topics, dropping the reserved

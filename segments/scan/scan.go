@@ -10,6 +10,7 @@ import (
 
 	"chorale/internal/disk"
 	"chorale/internal/message"
+	"chorale/internal/topic"
 	"chorale/segments/files"
 	"chorale/segments/format"
 )
@@ -39,10 +40,12 @@ type Scan struct {
 	first, last uint64 // first and last seq of the range
 	messages    uint64 // number of messages in the files, wanted or not
 	wantedBytes int64  // estimated size of the wanted records; see order.go
+	opened      uint64 // the seq after which wantedBytes counts
 	sliceBytes  int64  // how much of that a scan of the projection would need at once
 	parts       []*part
-	remote      bool // some of the files are read from the object store
-	direct      bool // it has a single window, for several ranges; see direct.go
+	remote      bool          // some of the files are read from the object store
+	direct      bool          // its windows consist of whole ranges; see direct.go
+	ranges      []directRange // of a direct read, from its window on
 
 	// The position in the block indexes:
 	allPages []pageRef // pages of the block index with wanted blocks, sorted by first seq
@@ -62,36 +65,22 @@ type Scan struct {
 
 // part is a file that may have wanted messages. The scan calls Ref on the file, so that it stays on disk.
 type part struct {
-	file   *files.File
-	number int       // index in Scan.parts
-	handle disk.File // nil while it isn't needed, and always between calls of the scan's exported methods
-	dir    *format.Directory
-	wanted blockSet
-	topics []uint32                  // the IDs of the wanted topics, but at most fewTopics+1; see mayWant
-	leaves map[uint32][]format.Block // leaves of the block index that Scan.block has decoded, by number
+	file    *files.File
+	number  int       // index in Scan.parts
+	handle  disk.File // nil while it isn't needed, and always between calls of the scan's exported methods
+	dir     *format.Directory
+	wanted  blockSet
+	filters *topic.Filters            // match at least the wanted topics of this file
+	topics  topicFilter               // has the wanted topics that the topic index has listed
+	bytes   uint64                    // of all messages that these topics have in the file
+	sparse  bool                      // the scan wants only a few records of each shared block; see Scan.picks
+	leaves  map[uint32][]format.Block // leaves of the block index that Scan.block has decoded, by number
 
 	projected *projectedRead // nil if only the row groups are read
 
 	// Only a direct read uses these:
 	topicPages []int    // that may have wanted topics
 	numbers    []uint32 // of the wanted blocks, ascending
-}
-
-const fewTopics = 8
-
-// listTopic notes the ID of a wanted topic. A short list lets the scan reject other topics' records quickly. One ID too
-// many marks it as incomplete.
-func (p *part) listTopic(id uint32) {
-	if len(p.topics) <= fewTopics {
-		p.topics = append(p.topics, id)
-	}
-}
-
-// mayWant returns false if the topic index has shown that a topic isn't wanted. Most records in the block of a quiet
-// topic belong to its neighbours, and looking up each of their names would miss the processor's cache twice.
-func (p *part) mayWant(id uint32) bool {
-	listsAll := 0 < len(p.topics) && len(p.topics) <= fewTopics
-	return !listsAll || slices.Contains(p.topics, id)
 }
 
 // pageRef names a page of a block index. A scan can have tens of thousands, so they are small and have no pointers.
@@ -109,7 +98,7 @@ type extent struct {
 	*format.Block
 	part      *part
 	requested bool // by prefetchBlocks
-	hot       bool // a direct read caches it; see Cache.isHot
+	hot       bool // it is worth caching, although it is small; see Scan.newPiece
 }
 
 const (
@@ -151,7 +140,7 @@ func (s *Scanner) refFiles(q *Query, r Range, pos uint64) (*Scan, error) {
 			c.Close()
 			return nil, err
 		}
-		parts[i] = part{file: f, number: i}
+		parts[i] = part{file: f, number: i, filters: q.filtersFor(&f.Meta)}
 		c.parts = append(c.parts, &parts[i])
 		c.messages += f.Meta.Messages
 	}
@@ -167,7 +156,7 @@ func (s *Scanner) refFiles(q *Query, r Range, pos uint64) (*Scan, error) {
 func (c *Scan) searchAll() error {
 	for _, p := range c.parts[min(1, len(c.parts)):] { // so that the files aren't awaited one after the other
 		if !c.q.covers(&p.file.Meta) {
-			pages := p.dir.Search(c.q.filters)
+			pages := p.dir.Search(p.filters)
 			c.prefetchTopics(p, pages[:min(len(pages), pagesAhead)])
 		}
 	}
@@ -181,9 +170,10 @@ func (c *Scan) searchAll() error {
 	c.chooseOrders()
 	for _, p := range c.parts {
 		c.addPages(p)
+		p.sparse = c.isSparse(p)
 	}
 	slices.SortStableFunc(c.pages, func(a, b pageRef) int { return cmp.Compare(a.first, b.first) })
-	c.allPages = c.pages
+	c.allPages, c.opened = c.pages, c.end
 	return nil
 }
 

@@ -8,6 +8,7 @@ import (
 
 	"chorale/internal/disk"
 	"chorale/internal/must"
+	"chorale/internal/topic"
 	"chorale/segments/files"
 	"chorale/segments/format"
 
@@ -67,22 +68,21 @@ func numbered(n int) (topics []string) {
 	return topics
 }
 
-// aroundFewTopics has numbers of wanted topics on both sides of the limit of part.topics.
-var aroundFewTopics = []int{1, fewTopics, fewTopics + 1, fewTopics + 2, 2 * fewTopics}
+var topicCounts = []int{1, 9, 16}
 
-// TestSharedBlock reads some topics of one block. A part can rule out the others only if it lists all wanted ones.
+// TestSharedBlock reads some topics of one block. A part rules out the others.
 func TestSharedBlock(t *testing.T) {
-	for _, wanted := range aroundFewTopics {
+	for _, wanted := range topicCounts {
 		t.Run(fmt.Sprint(wanted), func(t *testing.T) {
 			f := newFixture(t)
 			f.publish(0, "a/unwanted")
-			f.publish(0, numbered(3*fewTopics)...)
+			f.publish(0, numbered(24)...)
 			unwanted, _ := f.topics.Lookup("a/unwanted")
 
 			q := f.query(numbered(wanted)...)
 			c := f.open(q, f.write())
 			must.Equal(t, c.parts[0].dir.Blocks, 1)
-			must.Equal(t, c.parts[0].mayWant(unwanted), wanted > fewTopics)
+			must.Equal(t, c.parts[0].mayWant(unwanted), false)
 			must.Equal(t, f.drain(c), f.matching(q, 0))
 		})
 	}
@@ -90,7 +90,7 @@ func TestSharedBlock(t *testing.T) {
 
 // TestReusedID gives the ID of a forgotten topic to a new one. The older file still has the old name in its index.
 func TestReusedID(t *testing.T) {
-	for _, wanted := range aroundFewTopics {
+	for _, wanted := range topicCounts {
 		t.Run(fmt.Sprint(wanted), func(t *testing.T) {
 			f := newFixture(t)
 			f.publish(0, "a/old") // seq 1
@@ -111,13 +111,9 @@ func TestReusedID(t *testing.T) {
 			q := f.query(append(numbered(wanted), "a/old")...)
 			must.Equal(t, readBoth(q), f.matching(q, 1))
 
-			// With many topics, only the ID counts. Then the caller must drop what is older than the ID's new topic.
+			// The topic index rules out the ID's older topic. With thousands of topics, the caller must drop that one.
 			q = f.query(append(numbered(wanted), "a/new")...)
-			got := readBoth(q)
-			if wanted > fewTopics {
-				got = slices.DeleteFunc(got, func(seq uint64) bool { return seq == 1 })
-			}
-			must.Equal(t, got, f.matching(q, 0))
+			must.Equal(t, readBoth(q), f.matching(q, 0))
 		})
 	}
 }
@@ -125,8 +121,9 @@ func TestReusedID(t *testing.T) {
 // onePerTopic is a Wanted. It has a seq for each topic ID.
 type onePerTopic []uint64
 
-func (w onePerTopic) Has(id uint32, seq uint64) bool { return w[id] == seq }
-func (w onePerTopic) Overlaps(_, _ uint64) bool      { return true }
+func (w onePerTopic) Has(id uint32, seq uint64) bool    { return w[id] == seq }
+func (w onePerTopic) Overlaps(_, _ uint64) bool         { return true }
+func (w onePerTopic) Topics(_, _ uint64) *topic.Filters { return nil }
 
 func (w onePerTopic) Within(id uint32, first, last uint64) (uint64, bool) {
 	return w[id], first <= w[id] && w[id] <= last

@@ -20,7 +20,7 @@ type Scanner struct {
 	Budget *Budget
 	Window int // bytes to load at a time; more if blocks overlap
 	Order  Order
-	Direct int // bytes of messages that a direct read may have; at most DirectBytes
+	Direct int // bytes of messages up to which a direct read joins ranges in a window; at most DirectBytes
 	// Downloads limits the compressed blocks that scans have fetched for their next windows; see download.go.
 	Downloads *Budget
 
@@ -54,7 +54,7 @@ const WindowBytes = 512 << 10
 type Cache struct {
 	indexes *cache[indexKey, any]
 	blocks  *cache[key, cachedBlock]
-	asked   []atomic.Uint32 // hashes of the blocks that direct reads have asked for lately; see isHot
+	asked   []atomic.Uint32 // hashes of the blocks that small readers have asked for lately; see isHot
 }
 
 // Cache.asked has an element for each block of sharedBlockBytes that fits into the cache, up to mostAsked.
@@ -66,7 +66,7 @@ func NewCache(limit int64) *Cache {
 	return &Cache{newCache[indexKey, any](limit), newCache[key, cachedBlock](limit), asked}
 }
 
-// isHot notes that a direct read needs a block that isn't cached, and reports whether one has needed it shortly before.
+// isHot notes that a small reader needs a block that isn't cached, and reports whether one has needed it shortly before.
 //
 // Only such blocks are worth their memory. The clients of a crowd each need other blocks, and so do loads from a
 // history that is far larger than the cache. This is the doorkeeper of TinyLFU (Einziger, Friedman and Manes, "TinyLFU:
