@@ -74,6 +74,7 @@ const (
 	fieldKeepAlive    = 17
 	fieldSkipped      = 40
 	fieldWarning      = 41
+	fieldPacked       = 42
 
 	fieldID         = 1
 	fieldBatch      = 2
@@ -124,6 +125,9 @@ func (f *Frame) marshal() (mem.BufferSlice, error) {
 		tail = protowire.AppendString(protowire.AppendTag(tail, fieldWarning, protowire.BytesType), f.Warning)
 	}
 
+	if f.Packed != nil {
+		return join(head, fieldPacked, f.Packed, tail), nil
+	}
 	return join(head, fieldRecords, f.Records, tail), nil
 }
 
@@ -270,6 +274,9 @@ func (f *Frame) setBytes(field protowire.Number, whole mem.Buffer, from, to int)
 	case fieldRecords:
 		release(&f.Records)
 		f.Records = whole.Slice(from, to)
+	case fieldPacked:
+		release(&f.Packed)
+		f.Packed = whole.Slice(from, to)
 	}
 	return nil
 }

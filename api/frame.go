@@ -3,6 +3,8 @@ package api
 import (
 	"sync"
 
+	"chorale/internal/message"
+
 	"google.golang.org/grpc/mem"
 )
 
@@ -37,10 +39,17 @@ type Frame struct {
 
 	// Records is nil or a reference that the owner of the frame must release.
 	Records mem.Buffer
+	// Packed is like Records, and replaces them; see package packed.
+	Packed mem.Buffer
+	// Blocks is nil unless some of the records may be stubs. A node must pack such a frame before it sends it.
+	Blocks *Blocks
 
 	memory *topicMemory // nil until AddTopic needs it
 	text   []byte       // memory for the names that are decoded
 }
+
+// Blocks has the compressed bodies of messages that a node has yet to pack.
+type Blocks = message.Blocks
 
 // topicMemory is reusable memory for Frame.Topics. Reuse matters because a frame can have one TopicName per message,
 // and a TopicName is often larger than the message.
@@ -83,10 +92,23 @@ func (f *Frame) GetKeepAliveMillis() uint64 { return f.KeepAliveMillis }
 // RecordBytes returns the records. They are valid until Release.
 func (f *Frame) RecordBytes() []byte { return bufferBytes(f.Records) }
 
+// PackedBytes returns the packed batch. It is valid until Release.
+func (f *Frame) PackedBytes() []byte { return bufferBytes(f.Packed) }
+
+// HasMessages reports whether the frame has records, packed or not.
+func (f *Frame) HasMessages() bool { return len(f.RecordBytes()) > 0 || len(f.PackedBytes()) > 0 }
+
+// Pack replaces the records by their packed form, in a buffer from Buffers.
+func (f *Frame) Pack(buffer *[]byte) {
+	release(&f.Records)
+	f.Packed, f.Blocks = mem.NewBuffer(buffer, Buffers), nil
+}
+
 // Release frees the records. It also frees f.Topics if AddTopic or the codec has filled that list. A sender calls it
 // after SendMsg. A receiver calls it after it has finished reading the frame. Further calls do nothing.
 func (f *Frame) Release() {
 	release(&f.Records)
+	release(&f.Packed)
 	if m := f.memory; m != nil {
 		m.list = f.Topics
 		m.used = 0

@@ -600,6 +600,10 @@ type SubscribeRequest struct {
 	// a share of that for a slot. The node goes beyond the default only while the subscription catches up, and only if it
 	// would otherwise send the same names again and again. See SubscribeResponse.topics_reset.
 	MaxTopics uint32 `protobuf:"varint,30,opt,name=max_topics,json=maxTopics,proto3" json:"max_topics,omitempty"`
+	// The client can decode SubscribeResponse.packed. A large recovery then costs the node and the network about a third.
+	// Such a response can have 8 MiB of messages, whatever max_batch_bytes says. With `compress`, the node packs other
+	// messages too, and uses no gzip. Experimental.
+	AcceptPacked bool `protobuf:"varint,48,opt,name=accept_packed,json=acceptPacked,proto3" json:"accept_packed,omitempty"`
 	// Deliver payloads and header values in the `text` fields if they are UTF-8.
 	Text bool `protobuf:"varint,27,opt,name=text,proto3" json:"text,omitempty"`
 	// Continue if messages have expired before they could be delivered, and report them in ReadResponse.expired. Without
@@ -856,6 +860,13 @@ func (x *SubscribeRequest) GetMaxTopics() uint32 {
 		return x.MaxTopics
 	}
 	return 0
+}
+
+func (x *SubscribeRequest) GetAcceptPacked() bool {
+	if x != nil {
+		return x.AcceptPacked
+	}
+	return false
 }
 
 func (x *SubscribeRequest) GetText() bool {
@@ -1548,7 +1559,10 @@ type SubscribeResponse struct {
 	Skipped []byte `protobuf:"bytes,40,opt,name=skipped,proto3" json:"skipped,omitempty"`
 	// If not empty, SubscribeRequest.where has failed for every message so far, and is probably misspelled. The text says
 	// why. It comes at most once per call, when that has caught up or ends. Experimental.
-	Warning       string `protobuf:"bytes,41,opt,name=warning,proto3" json:"warning,omitempty"`
+	Warning string `protobuf:"bytes,41,opt,name=warning,proto3" json:"warning,omitempty"`
+	// Replaces `records`, if the request has accept_packed and the node chooses to. It is a packed batch with checksums;
+	// docs/reference/formats.md has the encoding. Experimental.
+	Packed        []byte `protobuf:"bytes,42,opt,name=packed,proto3" json:"packed,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1700,6 +1714,13 @@ func (x *SubscribeResponse) GetWarning() string {
 		return x.Warning
 	}
 	return ""
+}
+
+func (x *SubscribeResponse) GetPacked() []byte {
+	if x != nil {
+		return x.Packed
+	}
+	return nil
 }
 
 // Deletion is an event in the stream: the topics that match a filter have lost all messages before it. If a
@@ -3293,7 +3314,7 @@ const file_chorale_v1_stream_proto_rawDesc = "" +
 	"\aUNKNOWN\x10\x03\x12\n" +
 	"\n" +
 	"\x06DENIED\x10\x04\x12\r\n" +
-	"\tTHROTTLED\x10\x05\"\xb2\b\n" +
+	"\tTHROTTLED\x10\x05\"\xd7\b\n" +
 	"\x10SubscribeRequest\x12\x18\n" +
 	"\afilters\x18\x01 \x03(\tR\afilters\x12\x1d\n" +
 	"\tafter_seq\x18\x02 \x01(\x04H\x00R\bafterSeq\x129\n" +
@@ -3326,7 +3347,8 @@ const file_chorale_v1_stream_proto_rawDesc = "" +
 	"\x0fmax_batch_bytes\x18\a \x01(\rR\rmaxBatchBytes\x121\n" +
 	"\x15max_keep_alive_millis\x18\v \x01(\x04R\x12maxKeepAliveMillis\x12\x1d\n" +
 	"\n" +
-	"max_topics\x18\x1e \x01(\rR\tmaxTopics\x12\x12\n" +
+	"max_topics\x18\x1e \x01(\rR\tmaxTopics\x12#\n" +
+	"\raccept_packed\x180 \x01(\bR\facceptPacked\x12\x12\n" +
 	"\x04text\x18\x1b \x01(\bR\x04text\x12\x1d\n" +
 	"\n" +
 	"allow_gaps\x18\x1c \x01(\bR\tallowGaps\x12\x1f\n" +
@@ -3383,7 +3405,7 @@ const file_chorale_v1_stream_proto_rawDesc = "" +
 	"\vgap_through\x18\x02 \x01(\x04R\n" +
 	"gapThrough\x12\x12\n" +
 	"\x04part\x18\x03 \x01(\tR\x04part\x12\x17\n" +
-	"\aend_seq\x18\x04 \x01(\x04R\x06endSeq\"\xf8\x04\n" +
+	"\aend_seq\x18\x04 \x01(\x04R\x06endSeq\"\x90\x05\n" +
 	"\x11SubscribeResponse\x12*\n" +
 	"\x06opened\x18\x01 \x01(\v2\x12.chorale.v1.OpenedR\x06opened\x12-\n" +
 	"\x06topics\x18\x02 \x03(\v2\x15.chorale.v1.TopicNameR\x06topics\x12!\n" +
@@ -3404,7 +3426,8 @@ const file_chorale_v1_stream_proto_rawDesc = "" +
 	"\rlast_deletion\x18\x0e \x01(\x04R\flastDeletion\x12\x1c\n" +
 	"\tthrottled\x18\x0f \x01(\tR\tthrottled\x12\x18\n" +
 	"\askipped\x18( \x01(\fR\askipped\x12\x18\n" +
-	"\awarning\x18) \x01(\tR\awarning\"\xc2\x01\n" +
+	"\awarning\x18) \x01(\tR\awarning\x12\x16\n" +
+	"\x06packed\x18* \x01(\fR\x06packed\"\xc2\x01\n" +
 	"\bDeletion\x12\x10\n" +
 	"\x03seq\x18\x01 \x01(\x04R\x03seq\x12.\n" +
 	"\x04time\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\x04time\x12\x16\n" +

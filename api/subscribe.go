@@ -15,8 +15,10 @@ import (
 // These fields of SubscribeRequest belong to only one service. The other one refuses them, because it would have to
 // ignore them. All other fields apply to both.
 var (
-	onlyForStream = []protoreflect.Name{"resume", "max_batch_bytes", "max_keep_alive_millis", "max_topics"}
-	onlyForRead   = []protoreflect.Name{"position", "text", "allow_gaps", "add_filters", "backward"}
+	onlyForStream = []protoreflect.Name{
+		"resume", "max_batch_bytes", "max_keep_alive_millis", "max_topics", "accept_packed",
+	}
+	onlyForRead = []protoreflect.Name{"position", "text", "allow_gaps", "add_filters", "backward"}
 )
 
 // CheckForStream returns an error if q has a field that Stream.Subscribe and Stream.Explain don't support.

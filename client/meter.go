@@ -63,7 +63,7 @@ func (m *meter) measure(frame *api.Frame, position, end uint64) (pace float64, m
 	m.longestStall = max(m.longestStall, time.Since(m.advanced))
 
 	taken := time.Since(m.began)
-	isComplete := taken >= m.length && len(frame.RecordBytes()) > 0
+	isComplete := taken >= m.length && frame.HasMessages()
 	isOverdue := taken >= m.length+sampleOvertime
 	if !isComplete && !isOverdue {
 		return 0, false

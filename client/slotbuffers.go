@@ -23,8 +23,8 @@ const (
 	wideSlots = 8
 	// framesHeld is how many frames a subscription keeps outside of gRPC. It waits to pass on one, and one is in use.
 	framesHeld = framesAhead + 2
-	// maxSlotBatch is the node's default.
-	maxSlotBatch = 256 << 10
+	// defaultBatchBytes is the node's default.
+	defaultBatchBytes = 256 << 10
 )
 
 // slotBuffers returns the sizes of a slot's batches and flow-control window, in bytes. They are 0 for the defaults. The
@@ -35,7 +35,7 @@ func slotBuffers(slot *api.Slot) (batch, window int) {
 	}
 
 	share := memberBytes / int(slot.Count)
-	batch = min(share/2/framesHeld, maxSlotBatch)
+	batch = min(share/2/framesHeld, defaultBatchBytes)
 	return batch, share - framesHeld*batch
 }
 

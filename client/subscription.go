@@ -147,9 +147,11 @@ type SubscribeOptions struct {
 	AllowStale bool
 	// BatchBytes is how many bytes of messages a node sends at a time. A larger message is sent alone. 0 means
 	// 256 KiB. The node uses at least 4 KiB and at most 4 MiB. A value below 0 or above 32 MiB gives ErrInvalid.
+	// With any value but 0, nodes send no compressed blocks, which makes a large recovery costlier.
 	BatchBytes int
-	// Compress makes nodes compress each batch with gzip. Use it for recoveries over slow links. It costs processor
-	// time on both sides, so it slows down a recovery over a fast link.
+	// Compress makes nodes compress all larger batches. Without it, they send only the blocks of their files
+	// compressed, and none to a user token. Use it for recoveries of recent messages over links of up to 1 Gbit/s. It
+	// costs processor time on both sides, so it slows down a recovery over a fast link.
 	Compress bool
 	// OnWait is called when the subscription waits for nodes, and when it continues. See Wait.
 	OnWait func(Wait)
@@ -332,6 +334,7 @@ func (o SubscribeOptions) request() (*api.SubscribeRequest, *topic.Filters, erro
 		AllowStale:    o.AllowStale,
 		MaxBatchBytes: uint32(o.BatchBytes),
 		Compress:      o.Compress,
+		AcceptPacked:  o.BatchBytes == 0,
 		ReportLive:    o.OnLive != nil,
 		Slot:          o.slot,
 		MaxTopics:     maxTopics / max(o.slot.GetCount(), 1),

@@ -80,6 +80,9 @@ type Owner struct {
 	// Impatient makes Read fail with ErrMustWait unless a direct read finds the files' part in memory, and the memtables'
 	// part is short.
 	Impatient bool
+	// TakesBlocks, if not nil, is asked during Read before each large window. If it returns true, one Read returns that
+	// whole window, whatever its limit, with stubs for the messages of whole blocks. bytes estimates their stored size.
+	TakesBlocks func(bytes int64) bool
 }
 
 // SetOwner sets the owner. Call it before Read.
@@ -87,6 +90,7 @@ func (r *Reader) SetOwner(o Owner) {
 	r.q.Tenant = o.Tenant
 	r.q.Yield = o.Yield
 	r.q.Impatient = o.Impatient
+	r.q.TakesBlocks = o.TakesBlocks
 	r.stall.queued = o.Queued
 }
 
@@ -164,7 +168,7 @@ func (r *Reader) Read(dst []byte, limit int) ([]byte, message.Progress, error) {
 			break
 		}
 	}
-	return out.Bytes, message.Progress{Count: out.Count, Scanned: r.pos}, err
+	return out.Bytes, message.Progress{Count: out.Count, Scanned: r.pos, Blocks: out.Blocks}, err
 }
 
 // step reads the next messages from a memtable or from files. It returns roughly how many bytes it has examined. A

@@ -330,4 +330,6 @@ type Progress struct {
 	Count int
 	// Scanned is the last sequence number that was read. All matching messages up to it were returned.
 	Scanned uint64
+	// Blocks is nil unless some of the records may be stubs. Only a reader that has asked for blocks gets any.
+	Blocks *Blocks
 }

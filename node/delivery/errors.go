@@ -91,3 +91,8 @@ func (e *SearchError) Reason() string {
 }
 
 func (e *SearchError) Unwrap() error { return e.Err }
+
+// wrongData returns the error for messages that have failed a check on this node.
+func wrongData(reason string) error {
+	return &DamageError{"this node read wrong data: " + reason + "; resume on another node"}
+}

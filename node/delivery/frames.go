@@ -26,7 +26,18 @@ const maxNamesBytes, nameHeadBytes = 8 << 20, 16
 
 // send adds names and events to a frame, and sends it. That also restarts the wait for the next keep-alive.
 func (d *sender) send(frame *api.Frame) error {
-	if err := d.addTopics(frame); err != nil {
+	// In a new view of the topic table, an ID can stand for another topic, so the client must drop its names. It must
+	// also do so when it has too many, which bounds the memory of both sides.
+	if v := d.sub.Topics(); v != d.topics || d.named.full(d.recovering) {
+		d.named.reset(frame)
+		d.topics = v
+	}
+
+	namesBytes := d.prefetchNames(frame.RecordBytes())
+	if frame.Blocks != nil && namesBytes > mostWindowNamesBytes {
+		return d.sendInParts(frame)
+	}
+	if err := d.addTopics(frame, namesBytes > 0); err != nil {
 		return err
 	}
 	d.noteSent(frame.ScannedSeq)
@@ -51,14 +62,7 @@ func (d *sender) sendFrame(frame *api.Frame) error {
 
 // addTopics adds two lists to a frame: deleted topics, and topic names that the client doesn't know yet. The names can
 // be much larger than the messages. If they don't fit, addTopics sends some ahead, in frames without messages.
-func (d *sender) addTopics(frame *api.Frame) error {
-	// In a new view of the topic table, an ID can stand for another topic, so the client must drop its names. It must
-	// also do so when it has too many, which bounds the memory of both sides.
-	if v := d.sub.Topics(); v != d.topics || d.named.full(d.recovering) {
-		d.named.reset(frame)
-		d.topics = v
-	}
-
+func (d *sender) addTopics(frame *api.Frame, recordsNeedNames bool) error {
 	room := maxNamesBytes
 	for _, t := range d.forgotten {
 		if err := d.reserve(frame, &room, len(t.Filter)+nameHeadBytes); err != nil {
@@ -76,7 +80,7 @@ func (d *sender) addTopics(frame *api.Frame) error {
 	}
 	d.deleted, d.forgotten = nil, nil
 
-	if d.prefetchNames(frame.RecordBytes()) {
+	if recordsNeedNames {
 		for r := range message.Records(frame.RecordBytes()) {
 			if err := d.addName(frame, &room, r.Link(), 0); err != nil {
 				return err
@@ -87,16 +91,17 @@ func (d *sender) addTopics(frame *api.Frame) error {
 }
 
 // prefetchNames warms the CPU cache with the topic names that the client doesn't know yet. Among a million topics, each
-// name costs two cache misses. In this short loop, the misses of several names overlap. It reports whether there are
-// such names.
-func (d *sender) prefetchNames(records []byte) (needed bool) {
+// name costs two cache misses. In this short loop, the misses of several names overlap. It returns the total length of
+// those names, in which a name counts once for each of its records.
+func (d *sender) prefetchNames(records []byte) (bytes int) {
 	for r := range message.Records(records) {
 		if !d.named.Has(r.Topic()) {
-			memory.Prefetch(unsafe.Pointer(unsafe.StringData(d.topics.Name(r.Topic()))))
-			needed = true
+			name := d.topics.Name(r.Topic())
+			memory.Prefetch(unsafe.Pointer(unsafe.StringData(name)))
+			bytes += len(name) + nameHeadBytes
 		}
 	}
-	return needed
+	return bytes
 }
 
 // addName adds the name of a link's topic to the frame, unless the client knows it. It also reserves extraBytes.

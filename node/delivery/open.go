@@ -22,6 +22,11 @@ import (
 
 // Subscribe sends the frames of a subscription until it ends. A frame is valid until send returns.
 func (n *Node) Subscribe(ctx context.Context, c Client, q *api.SubscribeRequest, send func(*api.Frame) error) error {
+	return n.frames(ctx, c, q, packingFrames(q, send))
+}
+
+// frames is like Subscribe, but packs nothing. With q.AcceptPacked, its frames can have stubs.
+func (n *Node) frames(ctx context.Context, c Client, q *api.SubscribeRequest, send func(*api.Frame) error) error {
 	ctx, cancel := n.whileAlive(ctx)
 	defer cancel()
 
@@ -148,6 +153,7 @@ func (n *Node) Open(
 
 	owner := metered.owner(ctx)
 	owner.Queued = queued
+	owner.TakesBlocks = metered.takesBlocks(q)
 	at := q.StartPosition()
 	r := subscription.Request{
 		Filters:       q.Filters,

@@ -32,6 +32,7 @@ type sender struct {
 	call    *budget.Call
 	charged int64 // bytes of the cursor and of named that are charged to the call
 	limit   int   // bytes per batch
+	stubs   int   // bytes of the last batch if it had stubs; the next one is probably as large
 
 	// A subscription is catching up, or recovering, while one read of the tip doesn't get it to the end. Otherwise it is
 	// live. The number of messages in other topics doesn't matter, because a live subscription never looks at them.
@@ -90,7 +91,7 @@ func (d *sender) run(ctx context.Context) error {
 		frame, count, readErr := d.next(ctx)
 		d.pacer.charge(d.search.takeCost())
 		if d.recovering && !d.lateness.wasLive { // a live subscription that has fallen behind stays ahead of a crowd
-			d.metered.recovery.Delivered(len(frame.RecordBytes()))
+			d.metered.recovery.Delivered(message.FullBytes(frame.RecordBytes()))
 		}
 
 		d.progress.Begin(api.SubscriptionStatus_SENDING)
@@ -240,7 +241,8 @@ func (d *sender) read(ctx context.Context) (*api.Frame, int, error) {
 		d.node.withBatches.Add(1)
 	}
 	limit := crowdedBatchBytes(d.limit, d.node.withBatches.Load())
-	buffer := api.Buffers.Get(limit)
+	room := max(limit, d.stubs)
+	buffer := api.Buffers.Get(room)
 	end := min(d.end(), d.sub.Head())
 	records, p, err := d.readAlive(ctx, (*buffer)[:0], limit)
 	*buffer = records
@@ -249,7 +251,11 @@ func (d *sender) read(ctx context.Context) (*api.Frame, int, error) {
 		d.caughtUp()
 	}
 
-	if len(records) < limit/4 { // move to a small buffer, because thousands of frames can be waiting for the network
+	d.stubs = 0
+	if p.Blocks != nil {
+		d.stubs = len(records)
+	}
+	if len(records) < room/4 { // move to a small buffer, because thousands of frames can be waiting for the network
 		defer api.Buffers.Put(buffer)
 		buffer = api.Buffers.Get(len(records))
 		copy(*buffer, records)
@@ -268,7 +274,7 @@ func (d *sender) read(ctx context.Context) (*api.Frame, int, error) {
 		d.events = append(d.events, deletionEvent(e))
 	}
 
-	frame := &api.Frame{ScannedSeq: d.sub.Position(), TipSeq: d.node.Replica.State().End()}
+	frame := &api.Frame{ScannedSeq: d.sub.Position(), TipSeq: d.node.Replica.State().End(), Blocks: p.Blocks}
 	frame.SetRecords(buffer)
 	return frame, p.Count, err
 }

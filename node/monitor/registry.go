@@ -166,9 +166,10 @@ func (m *Metrics) Published(bytes int, took time.Duration, failure *api.PublishE
 // Delivered records a response to a client, with at least one message. The subscription began at openedAt, in ns since
 // 1970. Older messages don't count toward the latency, or a recovery would report their age as a delay.
 func (m *Metrics) Delivered(to *UsageCounter, count int, records []byte, openedAt int64) {
-	to.Add(DeliveredBytes, int64(len(records)))
+	bytes := message.FullBytes(records)
+	to.Add(DeliveredBytes, int64(bytes))
 	m.messages.Add(float64(count))
-	m.recordBytes.Add(float64(len(records)))
+	m.recordBytes.Add(float64(bytes))
 	if oldest := message.Record(records).Time(); oldest >= openedAt {
 		m.delivery.Observe(max(time.Since(time.Unix(0, oldest)), 0).Seconds())
 	}

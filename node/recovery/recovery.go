@@ -265,7 +265,7 @@ func (c *Cursor) readAlone(dst []byte, limit int) ([]byte, message.Progress, err
 
 	_, beforeEmpty := c.emptyRanges.next(c.pos)
 	dst, fromFiles, err := c.readHistory(dst, limit, min(c.historyEnd(), beforeEmpty))
-	if err != nil || !goesOn() {
+	if err != nil || fromFiles.Blocks != nil || !goesOn() {
 		return dst, fromFiles, err
 	}
 	c.skipEmptyRange()

@@ -21,8 +21,8 @@ func (s compressibleStream) RecvMsg(m any) error {
 	if err := s.ServerStream.RecvMsg(m); err != nil {
 		return err
 	}
-	wanted := m.(interface{ GetCompress() bool }).GetCompress()
-	if wanted && grpc.SetSendCompressor(s.Context(), compression.Name) != nil {
+	q := m.(*api.SubscribeRequest)
+	if q.Compress && !q.AcceptPacked && grpc.SetSendCompressor(s.Context(), compression.Name) != nil {
 		const text = "invalid: compress is set, but grpc-accept-encoding lacks gzip: enable gzip in your gRPC library"
 		return api.Error(codes.InvalidArgument, "INVALID", text, nil)
 	}

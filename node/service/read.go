@@ -80,9 +80,12 @@ func (s *Caller) read(ctx context.Context, q *api.SubscribeRequest, send func(*a
 }
 
 func (s *Caller) readBatches(ctx context.Context, q *api.SubscribeRequest, send func(*delivery.Response) error) error {
+	acceptsPacked := q.AcceptPacked // which Read refuses
+	q.AcceptPacked = false
 	if err := s.checkRead(ctx, q); err != nil {
 		return err
 	}
+	q.AcceptPacked = acceptsPacked
 	return s.delivery.ReadBatches(ctx, reading{s}, q, send)
 }
 

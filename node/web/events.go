@@ -10,6 +10,7 @@ import (
 
 	"chorale/api"
 	"chorale/node/delivery"
+	"chorale/node/service"
 	"chorale/node/transport/compression"
 )
 
@@ -43,7 +44,8 @@ type eventWriter struct {
 
 	buffer  []byte
 	started bool
-	broken  bool // a write has failed
+	broken  bool  // a write has failed
+	damage  error // has kept a batch from being packed
 }
 
 // progress is the body of the events "progress", "live" and "end".
@@ -109,8 +111,8 @@ func (w *eventWriter) take(r *api.ReadResponse, batches []delivery.Batch) bool {
 	}
 	for i := range batches {
 		w.addReports(&pending, batches[i].First)
-		w.addBatch(&batches[i])
-		if w.count == w.limit {
+		w.damage = w.addBatch(&batches[i])
+		if w.damage != nil || w.count == w.limit {
 			return false
 		}
 	}
@@ -182,15 +184,19 @@ func (w *eventWriter) addPositionField(position string) {
 }
 
 // addBatch adds the frame of a batch, with as many of its messages as the limit allows.
-func (w *eventWriter) addBatch(b *delivery.Batch) {
+func (w *eventWriter) addBatch(b *delivery.Batch) (err error) {
 	if w.limit > 0 && w.limit-w.count < uint64(b.Count) {
 		b.Truncate(int(w.limit - w.count))
 	}
 
 	position := b.Position()
+	w.buffer, err = appendBatchFrame(w.buffer, b, position, w.columns)
+	if err != nil {
+		return err
+	}
 	w.count += uint64(b.Count)
 	w.moveBeyond(b.Last, position)
-	w.buffer = appendBatchFrame(w.buffer, b, position, w.columns)
+	return nil
 }
 
 // estimateEventBytes returns about how long the events of a response with these messages are.
@@ -267,6 +273,9 @@ func (w *eventWriter) addReports(r *reports, seq uint64) {
 func (w *eventWriter) finish(err error) error {
 	if w.broken {
 		return nil
+	}
+	if w.damage != nil {
+		err = &service.Error{Kind: service.Damaged, Reason: "DAMAGED", Message: w.damage.Error()}
 	}
 
 	if err == nil {

@@ -223,7 +223,7 @@ func TestSubscriptionParameters(t *testing.T) {
 	parsedByHand := strings.Fields(`from after last position until extend diff slot slots key_levels group lease
 		limit wait compress lastEventId`)
 	setByHand := strings.Fields(`after_seq from_time from_tip from_latest from_last position until until_tip until_seq
-		since slot text`)
+		since slot text accept_packed`)
 	onlyForGRPC := strings.Fields("resume compress max_batch_bytes max_topics max_keep_alive_millis")
 
 	o := operations()["GET /v1/messages"]

@@ -27,14 +27,14 @@ func (x *exchange) streamType() string {
 	return ndjsonType
 }
 
-// acceptsColumns reports whether the client asks for frames whose batches have columns instead of records.
-func (x *exchange) acceptsColumns() bool {
+// framesParameters returns the parameters with which the client accepts frames, or nil.
+func (x *exchange) framesParameters() map[string]string {
 	for entry := range strings.SplitSeq(strings.Join(x.r.Header.Values("Accept"), ","), ",") {
 		if contentType, parameters, _ := mime.ParseMediaType(entry); contentType == framesType {
-			return parameters["layout"] == "columns"
+			return parameters
 		}
 	}
-	return false
+	return nil
 }
 
 func (x *exchange) subscribe() error {
@@ -49,7 +49,9 @@ func (x *exchange) subscribe() error {
 	}
 
 	w := &eventWriter{x: x, format: x.streamType(), backward: q.Backward}
-	w.columns = x.acceptsColumns()
+	accepted := x.framesParameters()
+	w.columns = accepted["layout"] == "columns"
+	q.AcceptPacked = accepted["packed"] == "zstd" && !q.Backward
 	w.id = x.lastEventID()
 	w.padded = x.query.Has("padding") || x.query.Has("evs_preamble")
 	w.limit, err = x.number("limit", 1, unlimited)
@@ -60,7 +62,11 @@ func (x *exchange) subscribe() error {
 	if err != nil {
 		return err
 	}
-	w.gzip, err = x.compressor()
+	if q.AcceptPacked {
+		q.Compress, err = x.flag("compress")
+	} else {
+		w.gzip, err = x.compressor()
+	}
 	if err != nil {
 		return err
 	}

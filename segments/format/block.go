@@ -65,6 +65,16 @@ func (h *head) takeNext(b []byte) (rest []byte, ok bool) {
 	return b[sumsBytes:], true
 }
 
+// put writes h as the head of a record.
+func (h *head) put(dst []byte) {
+	le, r := binary.LittleEndian, (*[message.HeadBytes]byte)(dst)
+	le.PutUint64(r[:], uint64(h.topic)<<32|(message.HeadBytes+h.body))
+	le.PutUint64(r[8:], h.seq)
+	le.PutUint64(r[16:], h.prev)
+	le.PutUint64(r[24:], h.time)
+	le.PutUint64(r[sumsAt:], h.sums)
+}
+
 // swap exchanges 0 and a likely value, which then takes one byte. It is its own inverse.
 func swap(v, likely uint64) uint64 {
 	if v == 0 || v == likely {
@@ -148,7 +158,7 @@ func (e *blockEncoder) compress(bodies []byte) []byte {
 	}
 
 	if e.compressor == nil {
-		e.compressor = encoder.EncodeAll
+		e.compressor = Compress
 	}
 	e.compressed = e.compressor(bodies, e.compressed[:0])
 	if len(e.compressed) < len(bodies)-len(bodies)/minSaving {
@@ -206,7 +216,6 @@ func eachHead(stored []byte, take func(id uint32, seq, prev uint64, time int64))
 // joinRecords combines each head with its body and writes the padded records to buf, which must have the size of all
 // records. It returns the part of buf that the kept records fill.
 func joinRecords(buf, heads, bodies []byte, keep func(id uint32, seq uint64) bool) ([]byte, error) {
-	le := binary.LittleEndian
 	var h head
 	dst, left := buf, len(buf)
 	for len(heads) > 0 {
@@ -223,12 +232,7 @@ func joinRecords(buf, heads, bodies []byte, keep func(id uint32, seq uint64) boo
 		}
 
 		if keep == nil || keep(h.topic, h.seq) {
-			le.PutUint32(dst, uint32(size))
-			le.PutUint32(dst[4:], h.topic)
-			le.PutUint64(dst[8:], h.seq)
-			le.PutUint64(dst[16:], h.prev)
-			le.PutUint64(dst[24:], h.time)
-			le.PutUint64(dst[sumsAt:], h.sums)
+			h.put(dst)
 			copy(dst[message.HeadBytes:size], bodies)
 			clear(dst[size:stride])
 			dst = dst[stride:]
@@ -241,6 +245,33 @@ func joinRecords(buf, heads, bodies []byte, keep func(id uint32, seq uint64) boo
 	}
 	return buf[:len(buf)-len(dst)], nil
 }
+
+// AppendStubs appends a stub for each record of a block to dst, without decompressing anything. It also returns the
+// block's bodies, which lie within stored.
+func (f *File) AppendStubs(dst []byte, b Block, stored []byte) ([]byte, message.Block, error) {
+	parts, plain, ok := splitBlock(stored)
+	start, offset := len(dst), uint64(0)
+
+	var h head
+	for heads := parts.heads; ok && len(heads) > 0; offset += h.body {
+		if heads, ok = h.takeNext(heads); !ok || h.body > plain-offset {
+			return dst[:start], message.Block{}, f.Damage(b.Off, errBlockSizes)
+		}
+		dst = slices.Grow(dst, message.StubBytes)[:len(dst)+message.StubBytes]
+		stub := message.Record(dst[len(dst)-message.StubBytes:])
+		h.put(stub)
+		stub.MakeStub(int(offset), int(h.body))
+	}
+
+	count := (len(dst) - start) / message.StubBytes
+	if !ok || offset != plain || plain > uint64(b.Bytes) || count != int(b.Count) {
+		return dst[:start], message.Block{}, f.Damage(b.Off, errBlockSizes)
+	}
+	return dst, message.Block{Bodies: parts.bodies, PlainBytes: int(plain), Count: count}, nil
+}
+
+// Compress is the Compressor of this build.
+func Compress(src, dst []byte) []byte { return encoder.EncodeAll(src, dst) }
 
 // Encoder and decoder are shared, because their buffers are large. Each can work on one block per processor at a time.
 // They are created at program start. If they were created on first use, their goroutines could end up in a

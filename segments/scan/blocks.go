@@ -207,6 +207,12 @@ func (d *decoder) decode(pieces []piece, patient bool) {
 				}
 			}
 
+			s.done, d.err = d.stub(pieces[i:])
+			if s.done || d.err != nil {
+				d.err = d.scan.reportDamage(s.part.file, d.err)
+				continue
+			}
+
 			d.chunk = d.scan.w.ensureCapacity(d.chunk, s.BufferBytes())
 			records, err := d.records(pieces[i:], d.chunk.records[len(d.chunk.records):], patient)
 			if err == nil && records != nil {

@@ -24,6 +24,9 @@ type Query struct {
 	// means decoding its blocks again. End has no effect once the reader has reached it.
 	End uint64
 
+	// TakesBlocks, if not nil, reports whether the reader now takes stubs, whose blocks have about so many stored bytes.
+	TakesBlocks func(bytes int64) bool
+
 	// Yield, if not nil, is called before each page or block is read. Its error ends the scan.
 	Yield func() error
 	// Impatient makes a direct read fail with ErrMustWait instead of waiting for the disk. Other scans can't have it.

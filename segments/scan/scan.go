@@ -376,6 +376,7 @@ func (c *Scan) prefetchPages(pages []pageRef) {
 // which reading resumes.
 func (c *Scan) Emit(out *Output, pos uint64) uint64 {
 	w := c.w
+	w.admitStubs(out)
 	for _, ref := range w.refs[w.next:] {
 		w.prefetch()
 		b := w.at(ref)

@@ -10,6 +10,7 @@ import (
 	"errors"
 	"sync/atomic"
 
+	"chorale/internal/message"
 	"chorale/segments/files"
 	"chorale/segments/format"
 )
@@ -113,6 +114,8 @@ type Output struct {
 	Limit int // maximum length of Bytes; only the first record may exceed it
 	Count int
 	Full  bool // the next record did not fit
+
+	Blocks *message.Blocks // the bodies of the stubs among the records, or nil
 }
 
 // Add appends a record if it fits.

@@ -22,6 +22,8 @@ type window struct {
 	chunks []*chunk
 	bytes  int64    // of the records
 	refs   []uint64 // of the records: seq << 32 | index in chunks << offsetBits | offset / message.Align
+	// stubbed is nil unless some of the records may be stubs; see stubs.go.
+	stubbed *stubbed
 
 	next int // index in refs of the next record to emit
 }
@@ -140,6 +142,9 @@ func (w *window) prefetch() {
 // memory returns how many bytes the window takes.
 func (w *window) memory() int64 {
 	n := int64(cap(w.refs)) * refBytes
+	if w.stubbed != nil {
+		n += int64(cap(w.stubbed.bodies))
+	}
 	for _, k := range w.chunks {
 		n += int64(cap(k.records))
 	}

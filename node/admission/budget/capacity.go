@@ -75,8 +75,26 @@ func (k *Call) Expect(bytes int64) {
 	k.conn.mu.Lock()
 	defer k.conn.mu.Unlock()
 	bytes = min(bytes, k.conn.budget.limits.bufferBytes()) // an estimate may make others wait, but must close nothing
-	k.conn.account.noteResponse(bytes)
+	k.noteResponse(bytes)
 	k.setReserved(max(bytes, k.charged.reserved))
+}
+
+// TryReserveSpare reserves memory for a large response that the handler can do without, because it could send small
+// ones instead. Such responses get only half of the tenant's share, so slow readers of them hold up nobody. They don't
+// raise what the tenant's other handlers reserve either.
+func (k *Call) TryReserveSpare(bytes int64) bool {
+	if k == nil {
+		return true
+	}
+
+	k.conn.mu.Lock()
+	defer k.conn.mu.Unlock()
+	if k.conn.account.unsent.Load()+bytes > k.conn.budget.limits.bufferBytes()/2 {
+		return false
+	}
+	k.spare = true
+	k.setReserved(max(bytes, k.charged.reserved))
+	return true
 }
 
 // Unreserve ends the call's reservation, if it has one.
@@ -84,6 +102,7 @@ func (k *Call) Unreserve() {
 	if k != nil {
 		k.conn.mu.Lock()
 		defer k.conn.mu.Unlock()
+		k.spare = false
 		k.setReserved(0)
 	}
 }
@@ -110,15 +129,15 @@ func (k *Call) setReserved(bytes int64) {
 }
 
 // noteResponse raises the tenant's largest recent response, which Budget.Sweep lowers by an eighth each second.
-func (a *account) noteResponse(bytes int64) {
-	if bytes > smallBytes && bytes > a.largest.Load() {
+func (k *Call) noteResponse(bytes int64) {
+	if a := k.conn.account; !k.spare && bytes > smallBytes && bytes > a.largest.Load() {
 		a.largest.Store(bytes)
 	}
 }
 
 // produced counts a response in place of the reservation.
 func (k *Call) produced(bytes int64) {
-	k.conn.account.noteResponse(bytes)
+	k.noteResponse(bytes)
 	k.add(charges{total: bytes, unsent: bytes})
 	k.setReserved(0)
 }

@@ -99,7 +99,7 @@ func (e *Exporter) Deliver(records []byte, topicName func(id uint32) string) {
 
 	oldest := time.Now().Add(-maxAge).UnixNano()
 	for r := range message.Records(records) {
-		if r.Time() < oldest {
+		if r.Time() < oldest || r.IsStub() { // the headers of a stub are compressed
 			continue
 		}
 		if p, ok := e.parentOf(r); ok {

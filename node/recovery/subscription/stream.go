@@ -70,6 +70,7 @@ func (st *Stream) sourceFor(o segments.Owner) recovery.Source {
 // silentSourceFor is like sourceFor, for a read whose client hears nothing until it has ended. If the object store is
 // slow, the client is told at the deadline to try again, before it would take the node for dead.
 func (st *Stream) silentSourceFor(o segments.Owner, storeDeadline time.Time) recovery.Source {
+	o.TakesBlocks = nil // nothing that it reads goes to a client
 	s := st.sourceFor(o)
 	s.StoreDeadline = storeDeadline
 	return s

@@ -63,8 +63,9 @@ type Subscription struct {
 	diff        bool // the request has Since
 
 	// position is behind the cursor if a read has passed too many deletions. The records in between wait in ahead.
-	position uint64
-	ahead    []byte
+	position    uint64
+	ahead       []byte
+	aheadBlocks *message.Blocks // of the stubs in ahead
 }
 
 // Wait blocks until Next has something to return. It lets a subscriber wait without holding a buffer. Messages that
@@ -112,7 +113,8 @@ func (s *Subscription) Next(ctx context.Context, dst []byte, limit int) (_ []byt
 	behind := s.position < s.scanned()
 	if behind {
 		dst = append(dst, s.ahead...)
-		s.ahead = nil
+		p.Blocks = s.aheadBlocks
+		s.ahead, s.aheadBlocks = nil, nil
 	} else {
 		dst, p, err = s.read(ctx, dst, limit)
 	}
@@ -124,6 +126,7 @@ func (s *Subscription) Next(ctx context.Context, dst []byte, limit int) (_ []byt
 		dst, p.Count = cutAfter(all, start, s.position)
 		if !s.ended() {
 			s.ahead = append(s.ahead, all[len(dst):]...)
+			s.aheadBlocks = p.Blocks
 		}
 	}
 
@@ -210,7 +213,9 @@ func (s *Subscription) InHistory() bool { return s.cursor.Done()+1 < s.source.Ti
 func (s *Subscription) Head() uint64 { return s.source.Tip.Head() }
 
 // Bytes returns the memory that the subscription keeps between two reads; see recovery.Cursor.Bytes.
-func (s *Subscription) Bytes() int64 { return s.cursor.Bytes() + int64(cap(s.ahead)) }
+func (s *Subscription) Bytes() int64 {
+	return s.cursor.Bytes() + int64(cap(s.ahead)) + s.aheadBlocks.Bytes()
+}
 
 // BytesExamined returns how much the subscription has read so far; see recovery.Cursor.BytesExamined.
 func (s *Subscription) BytesExamined() int64 {

@@ -47,6 +47,12 @@ var inputBytes, outputBytes atomic.Uint64
 // Totals returns how many bytes this process has compressed, and how many bytes they became. Safe for concurrent use.
 func Totals() (input, output uint64) { return inputBytes.Load(), outputBytes.Load() }
 
+// Count adds to the Totals.
+func Count(input, output int) {
+	inputBytes.Add(uint64(input))
+	outputBytes.Add(uint64(output))
+}
+
 // Stream is one gzip stream. Its batches don't refer to each other, so it needs no encoder between them. The zero value
 // is ready to use. Use it from one goroutine.
 type Stream struct {
@@ -62,8 +68,7 @@ func (s *Stream) Append(dst, batch []byte) []byte {
 	s.checksum = crc32.Update(s.checksum, crc32.IEEETable, batch)
 	s.size += uint32(len(batch))
 
-	inputBytes.Add(uint64(len(batch)))
-	outputBytes.Add(uint64(len(dst) - before))
+	Count(len(batch), len(dst)-before)
 	return dst
 }
 
