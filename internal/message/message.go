@@ -147,18 +147,19 @@ func Split(b []byte) (r Record, rest []byte, err error) {
 	return Record(b[:size:size]), b[Stride(size):], nil
 }
 
-// Records ranges over padded records that are known to be valid. It panics if Split fails.
+// Records ranges over padded records that are known to be valid. It panics at an impossible size.
 func Records(b []byte) iter.Seq[Record] {
 	return func(yield func(Record) bool) {
 		for rest := b; len(rest) > 0; {
-			r, tail, err := Split(rest)
-			if err != nil {
+			size := Record(rest).Size() // Split isn't inlined
+			if size <= HeadBytes || Stride(size) > len(rest) {
+				_, _, err := Split(rest)
 				panic(err)
 			}
-			if !yield(r) {
+			if !yield(Record(rest[:size:size])) {
 				return
 			}
-			rest = tail
+			rest = rest[Stride(size):]
 		}
 	}
 }

@@ -51,18 +51,36 @@ func (h *head) appendNext(b []byte, r message.Record) []byte {
 
 // takeNext advances h to the next encoded head, and returns the rest of b.
 func (h *head) takeNext(b []byte) (rest []byte, ok bool) {
-	var f [5]uint64
-	if b, ok = takeUvarints(b, f[:]); !ok || len(b) < sumsBytes {
+	body, i := uvarintAt(b, 0)
+	turn, i := uvarintAt(b, i)
+	step, i := uvarintAt(b, i)
+	back, i := uvarintAt(b, i)
+	wait, i := uvarintAt(b, i)
+	if i+sumsBytes > len(b) {
 		return nil, false
 	}
 
-	h.body = f[0]
-	h.topic += uint32(f[1]>>1) ^ -uint32(f[1]&1) // as in binary.Varint
-	h.seq += f[2]
-	h.prev = h.seq - swap(f[3], f[2])
-	h.time += f[4]
-	h.sums = binary.LittleEndian.Uint64(b)
-	return b[sumsBytes:], true
+	h.body = body
+	h.topic += uint32(turn>>1) ^ -uint32(turn&1) // as in binary.Varint
+	h.seq += step
+	h.prev = h.seq - swap(back, step)
+	h.time += wait
+	h.sums = binary.LittleEndian.Uint64(b[i:])
+	return b[i+sumsBytes:], true
+}
+
+// uvarintAt returns the number at b[i:], and the index after it, which is at most len(b). Unlike takeUvarints, it is
+// inlined, and checks nothing: the checksum of the head covers the number.
+func uvarintAt(b []byte, i int) (v uint64, next int) {
+	for shift := 0; uint(i) < uint(len(b)); shift += 7 {
+		c := b[i]
+		i++
+		v |= uint64(c&0x7f) << (shift & 63)
+		if c < 0x80 {
+			break
+		}
+	}
+	return v, i
 }
 
 // put writes h as the head of a record.
