@@ -82,8 +82,9 @@
 //
 // SubscribeOptions.OnLive tells you when the subscription has caught up.
 //
-// To recover over a slow link, set SubscribeOptions.Compress. For this option, the package registers gRPC's standard
-// gzip compressor. The registration is global, so the gRPC servers in your program then accept gzip, too.
+// A large recovery arrives compressed. For recent messages on a slow link, set SubscribeOptions.Compress. For this
+// option, the package registers gRPC's standard gzip compressor. The registration is global, so the gRPC servers in
+// your program then accept gzip, too.
 //
 // To resume after a restart, save the subscription's Position as text. Later, unmarshal it and pass it to Resume. A
 // position works on any node, since nodes keep no subscriber state. It covers only the messages that you have handled,
