@@ -241,7 +241,7 @@ func (x ExplainPart_Source) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use ExplainPart_Source.Descriptor instead.
 func (ExplainPart_Source) EnumDescriptor() ([]byte, []int) {
-	return file_chorale_v1_stream_proto_rawDescGZIP(), []int{21, 0}
+	return file_chorale_v1_stream_proto_rawDescGZIP(), []int{23, 0}
 }
 
 type PublishRequest struct {
@@ -2234,6 +2234,97 @@ func (x *ReportHandledResponse) GetReportEvery() *durationpb.Duration {
 	return nil
 }
 
+type CatchUpRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// See Opened.subscription_id.
+	SubscriptionId string `protobuf:"bytes,1,opt,name=subscription_id,json=subscriptionId,proto3" json:"subscription_id,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
+}
+
+func (x *CatchUpRequest) Reset() {
+	*x = CatchUpRequest{}
+	mi := &file_chorale_v1_stream_proto_msgTypes[19]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *CatchUpRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*CatchUpRequest) ProtoMessage() {}
+
+func (x *CatchUpRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_chorale_v1_stream_proto_msgTypes[19]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use CatchUpRequest.ProtoReflect.Descriptor instead.
+func (*CatchUpRequest) Descriptor() ([]byte, []int) {
+	return file_chorale_v1_stream_proto_rawDescGZIP(), []int{19}
+}
+
+func (x *CatchUpRequest) GetSubscriptionId() string {
+	if x != nil {
+		return x.SubscriptionId
+	}
+	return ""
+}
+
+type CatchUpResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// No message that the cluster acknowledged before the call has a higher seq. Wait until you have handled the
+	// subscription up to this position.
+	Seq           uint64 `protobuf:"varint,1,opt,name=seq,proto3" json:"seq,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *CatchUpResponse) Reset() {
+	*x = CatchUpResponse{}
+	mi := &file_chorale_v1_stream_proto_msgTypes[20]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *CatchUpResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*CatchUpResponse) ProtoMessage() {}
+
+func (x *CatchUpResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_chorale_v1_stream_proto_msgTypes[20]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use CatchUpResponse.ProtoReflect.Descriptor instead.
+func (*CatchUpResponse) Descriptor() ([]byte, []int) {
+	return file_chorale_v1_stream_proto_rawDescGZIP(), []int{20}
+}
+
+func (x *CatchUpResponse) GetSeq() uint64 {
+	if x != nil {
+		return x.Seq
+	}
+	return 0
+}
+
 // The first response has `opened`, the last one `total`.
 type ExplainResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -2246,7 +2337,7 @@ type ExplainResponse struct {
 
 func (x *ExplainResponse) Reset() {
 	*x = ExplainResponse{}
-	mi := &file_chorale_v1_stream_proto_msgTypes[19]
+	mi := &file_chorale_v1_stream_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2258,7 +2349,7 @@ func (x *ExplainResponse) String() string {
 func (*ExplainResponse) ProtoMessage() {}
 
 func (x *ExplainResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_v1_stream_proto_msgTypes[19]
+	mi := &file_chorale_v1_stream_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2271,7 +2362,7 @@ func (x *ExplainResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExplainResponse.ProtoReflect.Descriptor instead.
 func (*ExplainResponse) Descriptor() ([]byte, []int) {
-	return file_chorale_v1_stream_proto_rawDescGZIP(), []int{19}
+	return file_chorale_v1_stream_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *ExplainResponse) GetOpened() *Opened {
@@ -2307,7 +2398,7 @@ type Amount struct {
 
 func (x *Amount) Reset() {
 	*x = Amount{}
-	mi := &file_chorale_v1_stream_proto_msgTypes[20]
+	mi := &file_chorale_v1_stream_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2319,7 +2410,7 @@ func (x *Amount) String() string {
 func (*Amount) ProtoMessage() {}
 
 func (x *Amount) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_v1_stream_proto_msgTypes[20]
+	mi := &file_chorale_v1_stream_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2332,7 +2423,7 @@ func (x *Amount) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Amount.ProtoReflect.Descriptor instead.
 func (*Amount) Descriptor() ([]byte, []int) {
-	return file_chorale_v1_stream_proto_rawDescGZIP(), []int{20}
+	return file_chorale_v1_stream_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *Amount) GetEstimate() uint64 {
@@ -2394,7 +2485,7 @@ type ExplainPart struct {
 
 func (x *ExplainPart) Reset() {
 	*x = ExplainPart{}
-	mi := &file_chorale_v1_stream_proto_msgTypes[21]
+	mi := &file_chorale_v1_stream_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2406,7 +2497,7 @@ func (x *ExplainPart) String() string {
 func (*ExplainPart) ProtoMessage() {}
 
 func (x *ExplainPart) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_v1_stream_proto_msgTypes[21]
+	mi := &file_chorale_v1_stream_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2419,7 +2510,7 @@ func (x *ExplainPart) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExplainPart.ProtoReflect.Descriptor instead.
 func (*ExplainPart) Descriptor() ([]byte, []int) {
-	return file_chorale_v1_stream_proto_rawDescGZIP(), []int{21}
+	return file_chorale_v1_stream_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *ExplainPart) GetSource() ExplainPart_Source {
@@ -2572,7 +2663,7 @@ type Store struct {
 
 func (x *Store) Reset() {
 	*x = Store{}
-	mi := &file_chorale_v1_stream_proto_msgTypes[22]
+	mi := &file_chorale_v1_stream_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2584,7 +2675,7 @@ func (x *Store) String() string {
 func (*Store) ProtoMessage() {}
 
 func (x *Store) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_v1_stream_proto_msgTypes[22]
+	mi := &file_chorale_v1_stream_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2597,7 +2688,7 @@ func (x *Store) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Store.ProtoReflect.Descriptor instead.
 func (*Store) Descriptor() ([]byte, []int) {
-	return file_chorale_v1_stream_proto_rawDescGZIP(), []int{22}
+	return file_chorale_v1_stream_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *Store) GetFirstTopic() string {
@@ -2658,7 +2749,7 @@ type ExplainTotal struct {
 
 func (x *ExplainTotal) Reset() {
 	*x = ExplainTotal{}
-	mi := &file_chorale_v1_stream_proto_msgTypes[23]
+	mi := &file_chorale_v1_stream_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2670,7 +2761,7 @@ func (x *ExplainTotal) String() string {
 func (*ExplainTotal) ProtoMessage() {}
 
 func (x *ExplainTotal) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_v1_stream_proto_msgTypes[23]
+	mi := &file_chorale_v1_stream_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2683,7 +2774,7 @@ func (x *ExplainTotal) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExplainTotal.ProtoReflect.Descriptor instead.
 func (*ExplainTotal) Descriptor() ([]byte, []int) {
-	return file_chorale_v1_stream_proto_rawDescGZIP(), []int{23}
+	return file_chorale_v1_stream_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *ExplainTotal) GetReadBytes() uint64 {
@@ -2766,7 +2857,7 @@ type TopicName struct {
 
 func (x *TopicName) Reset() {
 	*x = TopicName{}
-	mi := &file_chorale_v1_stream_proto_msgTypes[24]
+	mi := &file_chorale_v1_stream_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2778,7 +2869,7 @@ func (x *TopicName) String() string {
 func (*TopicName) ProtoMessage() {}
 
 func (x *TopicName) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_v1_stream_proto_msgTypes[24]
+	mi := &file_chorale_v1_stream_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2791,7 +2882,7 @@ func (x *TopicName) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TopicName.ProtoReflect.Descriptor instead.
 func (*TopicName) Descriptor() ([]byte, []int) {
-	return file_chorale_v1_stream_proto_rawDescGZIP(), []int{24}
+	return file_chorale_v1_stream_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *TopicName) GetId() uint32 {
@@ -2818,7 +2909,7 @@ type ListTopicsRequest struct {
 
 func (x *ListTopicsRequest) Reset() {
 	*x = ListTopicsRequest{}
-	mi := &file_chorale_v1_stream_proto_msgTypes[25]
+	mi := &file_chorale_v1_stream_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2830,7 +2921,7 @@ func (x *ListTopicsRequest) String() string {
 func (*ListTopicsRequest) ProtoMessage() {}
 
 func (x *ListTopicsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_v1_stream_proto_msgTypes[25]
+	mi := &file_chorale_v1_stream_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2843,7 +2934,7 @@ func (x *ListTopicsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListTopicsRequest.ProtoReflect.Descriptor instead.
 func (*ListTopicsRequest) Descriptor() ([]byte, []int) {
-	return file_chorale_v1_stream_proto_rawDescGZIP(), []int{25}
+	return file_chorale_v1_stream_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *ListTopicsRequest) GetFilters() []string {
@@ -2864,7 +2955,7 @@ type ListTopicsResponse struct {
 
 func (x *ListTopicsResponse) Reset() {
 	*x = ListTopicsResponse{}
-	mi := &file_chorale_v1_stream_proto_msgTypes[26]
+	mi := &file_chorale_v1_stream_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2876,7 +2967,7 @@ func (x *ListTopicsResponse) String() string {
 func (*ListTopicsResponse) ProtoMessage() {}
 
 func (x *ListTopicsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_v1_stream_proto_msgTypes[26]
+	mi := &file_chorale_v1_stream_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2889,7 +2980,7 @@ func (x *ListTopicsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListTopicsResponse.ProtoReflect.Descriptor instead.
 func (*ListTopicsResponse) Descriptor() ([]byte, []int) {
-	return file_chorale_v1_stream_proto_rawDescGZIP(), []int{26}
+	return file_chorale_v1_stream_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *ListTopicsResponse) GetTopics() []*TopicStats {
@@ -2924,7 +3015,7 @@ type TopicStats struct {
 
 func (x *TopicStats) Reset() {
 	*x = TopicStats{}
-	mi := &file_chorale_v1_stream_proto_msgTypes[27]
+	mi := &file_chorale_v1_stream_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2936,7 +3027,7 @@ func (x *TopicStats) String() string {
 func (*TopicStats) ProtoMessage() {}
 
 func (x *TopicStats) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_v1_stream_proto_msgTypes[27]
+	mi := &file_chorale_v1_stream_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2949,7 +3040,7 @@ func (x *TopicStats) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TopicStats.ProtoReflect.Descriptor instead.
 func (*TopicStats) Descriptor() ([]byte, []int) {
-	return file_chorale_v1_stream_proto_rawDescGZIP(), []int{27}
+	return file_chorale_v1_stream_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *TopicStats) GetName() string {
@@ -3005,7 +3096,7 @@ type GetProducerRequest struct {
 
 func (x *GetProducerRequest) Reset() {
 	*x = GetProducerRequest{}
-	mi := &file_chorale_v1_stream_proto_msgTypes[28]
+	mi := &file_chorale_v1_stream_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3017,7 +3108,7 @@ func (x *GetProducerRequest) String() string {
 func (*GetProducerRequest) ProtoMessage() {}
 
 func (x *GetProducerRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_v1_stream_proto_msgTypes[28]
+	mi := &file_chorale_v1_stream_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3030,7 +3121,7 @@ func (x *GetProducerRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetProducerRequest.ProtoReflect.Descriptor instead.
 func (*GetProducerRequest) Descriptor() ([]byte, []int) {
-	return file_chorale_v1_stream_proto_rawDescGZIP(), []int{28}
+	return file_chorale_v1_stream_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *GetProducerRequest) GetProducerId() []byte {
@@ -3060,7 +3151,7 @@ type GetProducerResponse struct {
 
 func (x *GetProducerResponse) Reset() {
 	*x = GetProducerResponse{}
-	mi := &file_chorale_v1_stream_proto_msgTypes[29]
+	mi := &file_chorale_v1_stream_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3072,7 +3163,7 @@ func (x *GetProducerResponse) String() string {
 func (*GetProducerResponse) ProtoMessage() {}
 
 func (x *GetProducerResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_v1_stream_proto_msgTypes[29]
+	mi := &file_chorale_v1_stream_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3085,7 +3176,7 @@ func (x *GetProducerResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetProducerResponse.ProtoReflect.Descriptor instead.
 func (*GetProducerResponse) Descriptor() ([]byte, []int) {
-	return file_chorale_v1_stream_proto_rawDescGZIP(), []int{29}
+	return file_chorale_v1_stream_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *GetProducerResponse) GetLastNumber() uint64 {
@@ -3111,7 +3202,7 @@ type GetCheckpointRequest struct {
 
 func (x *GetCheckpointRequest) Reset() {
 	*x = GetCheckpointRequest{}
-	mi := &file_chorale_v1_stream_proto_msgTypes[30]
+	mi := &file_chorale_v1_stream_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3123,7 +3214,7 @@ func (x *GetCheckpointRequest) String() string {
 func (*GetCheckpointRequest) ProtoMessage() {}
 
 func (x *GetCheckpointRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_v1_stream_proto_msgTypes[30]
+	mi := &file_chorale_v1_stream_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3136,7 +3227,7 @@ func (x *GetCheckpointRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetCheckpointRequest.ProtoReflect.Descriptor instead.
 func (*GetCheckpointRequest) Descriptor() ([]byte, []int) {
-	return file_chorale_v1_stream_proto_rawDescGZIP(), []int{30}
+	return file_chorale_v1_stream_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *GetCheckpointRequest) GetTopic() string {
@@ -3157,7 +3248,7 @@ type GetCheckpointResponse struct {
 
 func (x *GetCheckpointResponse) Reset() {
 	*x = GetCheckpointResponse{}
-	mi := &file_chorale_v1_stream_proto_msgTypes[31]
+	mi := &file_chorale_v1_stream_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3169,7 +3260,7 @@ func (x *GetCheckpointResponse) String() string {
 func (*GetCheckpointResponse) ProtoMessage() {}
 
 func (x *GetCheckpointResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_v1_stream_proto_msgTypes[31]
+	mi := &file_chorale_v1_stream_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3182,7 +3273,7 @@ func (x *GetCheckpointResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetCheckpointResponse.ProtoReflect.Descriptor instead.
 func (*GetCheckpointResponse) Descriptor() ([]byte, []int) {
-	return file_chorale_v1_stream_proto_rawDescGZIP(), []int{31}
+	return file_chorale_v1_stream_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *GetCheckpointResponse) GetSeq() uint64 {
@@ -3213,7 +3304,7 @@ type OpenProducerRequest struct {
 
 func (x *OpenProducerRequest) Reset() {
 	*x = OpenProducerRequest{}
-	mi := &file_chorale_v1_stream_proto_msgTypes[32]
+	mi := &file_chorale_v1_stream_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3225,7 +3316,7 @@ func (x *OpenProducerRequest) String() string {
 func (*OpenProducerRequest) ProtoMessage() {}
 
 func (x *OpenProducerRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_v1_stream_proto_msgTypes[32]
+	mi := &file_chorale_v1_stream_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3238,7 +3329,7 @@ func (x *OpenProducerRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OpenProducerRequest.ProtoReflect.Descriptor instead.
 func (*OpenProducerRequest) Descriptor() ([]byte, []int) {
-	return file_chorale_v1_stream_proto_rawDescGZIP(), []int{32}
+	return file_chorale_v1_stream_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *OpenProducerRequest) GetProducerId() []byte {
@@ -3477,7 +3568,11 @@ const file_chorale_v1_stream_proto_rawDesc = "" +
 	"\x0fsubscription_id\x18\x01 \x01(\tR\x0esubscriptionId\x12\x10\n" +
 	"\x03seq\x18\x02 \x01(\x04R\x03seq\"U\n" +
 	"\x15ReportHandledResponse\x12<\n" +
-	"\freport_every\x18\x01 \x01(\v2\x19.google.protobuf.DurationR\vreportEvery\"\x9c\x01\n" +
+	"\freport_every\x18\x01 \x01(\v2\x19.google.protobuf.DurationR\vreportEvery\"9\n" +
+	"\x0eCatchUpRequest\x12'\n" +
+	"\x0fsubscription_id\x18\x01 \x01(\tR\x0esubscriptionId\"#\n" +
+	"\x0fCatchUpResponse\x12\x10\n" +
+	"\x03seq\x18\x01 \x01(\x04R\x03seq\"\x9c\x01\n" +
 	"\x0fExplainResponse\x12*\n" +
 	"\x06opened\x18\x01 \x01(\v2\x12.chorale.v1.OpenedR\x06opened\x12-\n" +
 	"\x05parts\x18\x02 \x03(\v2\x17.chorale.v1.ExplainPartR\x05parts\x12.\n" +
@@ -3578,11 +3673,12 @@ const file_chorale_v1_stream_proto_rawDesc = "" +
 	"\vproducer_id\x18\x01 \x01(\fR\n" +
 	"producerId\x12\x1a\n" +
 	"\bproducer\x18\x03 \x01(\tR\bproducer\x12\x1a\n" +
-	"\binstance\x18\x02 \x01(\x04R\binstance2\xcb\x05\n" +
+	"\binstance\x18\x02 \x01(\x04R\binstance2\x8f\x06\n" +
 	"\x06Stream\x12F\n" +
 	"\aPublish\x12\x1a.chorale.v1.PublishRequest\x1a\x1b.chorale.v1.PublishResponse(\x010\x01\x12J\n" +
 	"\tSubscribe\x12\x1c.chorale.v1.SubscribeRequest\x1a\x1d.chorale.v1.SubscribeResponse0\x01\x12T\n" +
-	"\rReportHandled\x12 .chorale.v1.ReportHandledRequest\x1a!.chorale.v1.ReportHandledResponse\x12F\n" +
+	"\rReportHandled\x12 .chorale.v1.ReportHandledRequest\x1a!.chorale.v1.ReportHandledResponse\x12B\n" +
+	"\aCatchUp\x12\x1a.chorale.v1.CatchUpRequest\x1a\x1b.chorale.v1.CatchUpResponse\x12F\n" +
 	"\aExplain\x12\x1c.chorale.v1.SubscribeRequest\x1a\x1b.chorale.v1.ExplainResponse0\x01\x12M\n" +
 	"\n" +
 	"ListTopics\x12\x1d.chorale.v1.ListTopicsRequest\x1a\x1e.chorale.v1.ListTopicsResponse0\x01\x12H\n" +
@@ -3607,7 +3703,7 @@ func file_chorale_v1_stream_proto_rawDescGZIP() []byte {
 }
 
 var file_chorale_v1_stream_proto_enumTypes = make([]protoimpl.EnumInfo, 3)
-var file_chorale_v1_stream_proto_msgTypes = make([]protoimpl.MessageInfo, 33)
+var file_chorale_v1_stream_proto_msgTypes = make([]protoimpl.MessageInfo, 35)
 var file_chorale_v1_stream_proto_goTypes = []any{
 	(Outcome_Kind)(0),             // 0: chorale.v1.Outcome.Kind
 	(PublishError_Kind)(0),        // 1: chorale.v1.PublishError.Kind
@@ -3631,81 +3727,85 @@ var file_chorale_v1_stream_proto_goTypes = []any{
 	(*Opened)(nil),                // 19: chorale.v1.Opened
 	(*ReportHandledRequest)(nil),  // 20: chorale.v1.ReportHandledRequest
 	(*ReportHandledResponse)(nil), // 21: chorale.v1.ReportHandledResponse
-	(*ExplainResponse)(nil),       // 22: chorale.v1.ExplainResponse
-	(*Amount)(nil),                // 23: chorale.v1.Amount
-	(*ExplainPart)(nil),           // 24: chorale.v1.ExplainPart
-	(*Store)(nil),                 // 25: chorale.v1.Store
-	(*ExplainTotal)(nil),          // 26: chorale.v1.ExplainTotal
-	(*TopicName)(nil),             // 27: chorale.v1.TopicName
-	(*ListTopicsRequest)(nil),     // 28: chorale.v1.ListTopicsRequest
-	(*ListTopicsResponse)(nil),    // 29: chorale.v1.ListTopicsResponse
-	(*TopicStats)(nil),            // 30: chorale.v1.TopicStats
-	(*GetProducerRequest)(nil),    // 31: chorale.v1.GetProducerRequest
-	(*GetProducerResponse)(nil),   // 32: chorale.v1.GetProducerResponse
-	(*GetCheckpointRequest)(nil),  // 33: chorale.v1.GetCheckpointRequest
-	(*GetCheckpointResponse)(nil), // 34: chorale.v1.GetCheckpointResponse
-	(*OpenProducerRequest)(nil),   // 35: chorale.v1.OpenProducerRequest
-	(*timestamppb.Timestamp)(nil), // 36: google.protobuf.Timestamp
-	(*durationpb.Duration)(nil),   // 37: google.protobuf.Duration
-	(*Jump)(nil),                  // 38: chorale.v1.Jump
-	(*GetStatusRequest)(nil),      // 39: chorale.v1.GetStatusRequest
-	(*GetStatusResponse)(nil),     // 40: chorale.v1.GetStatusResponse
+	(*CatchUpRequest)(nil),        // 22: chorale.v1.CatchUpRequest
+	(*CatchUpResponse)(nil),       // 23: chorale.v1.CatchUpResponse
+	(*ExplainResponse)(nil),       // 24: chorale.v1.ExplainResponse
+	(*Amount)(nil),                // 25: chorale.v1.Amount
+	(*ExplainPart)(nil),           // 26: chorale.v1.ExplainPart
+	(*Store)(nil),                 // 27: chorale.v1.Store
+	(*ExplainTotal)(nil),          // 28: chorale.v1.ExplainTotal
+	(*TopicName)(nil),             // 29: chorale.v1.TopicName
+	(*ListTopicsRequest)(nil),     // 30: chorale.v1.ListTopicsRequest
+	(*ListTopicsResponse)(nil),    // 31: chorale.v1.ListTopicsResponse
+	(*TopicStats)(nil),            // 32: chorale.v1.TopicStats
+	(*GetProducerRequest)(nil),    // 33: chorale.v1.GetProducerRequest
+	(*GetProducerResponse)(nil),   // 34: chorale.v1.GetProducerResponse
+	(*GetCheckpointRequest)(nil),  // 35: chorale.v1.GetCheckpointRequest
+	(*GetCheckpointResponse)(nil), // 36: chorale.v1.GetCheckpointResponse
+	(*OpenProducerRequest)(nil),   // 37: chorale.v1.OpenProducerRequest
+	(*timestamppb.Timestamp)(nil), // 38: google.protobuf.Timestamp
+	(*durationpb.Duration)(nil),   // 39: google.protobuf.Duration
+	(*Jump)(nil),                  // 40: chorale.v1.Jump
+	(*GetStatusRequest)(nil),      // 41: chorale.v1.GetStatusRequest
+	(*GetStatusResponse)(nil),     // 42: chorale.v1.GetStatusResponse
 }
 var file_chorale_v1_stream_proto_depIdxs = []int32{
 	5,  // 0: chorale.v1.PublishResponse.outcomes:type_name -> chorale.v1.Outcome
 	6,  // 1: chorale.v1.PublishResponse.error:type_name -> chorale.v1.PublishError
 	0,  // 2: chorale.v1.Outcome.kind:type_name -> chorale.v1.Outcome.Kind
 	1,  // 3: chorale.v1.PublishError.kind:type_name -> chorale.v1.PublishError.Kind
-	36, // 4: chorale.v1.SubscribeRequest.from_time:type_name -> google.protobuf.Timestamp
+	38, // 4: chorale.v1.SubscribeRequest.from_time:type_name -> google.protobuf.Timestamp
 	8,  // 5: chorale.v1.SubscribeRequest.resume:type_name -> chorale.v1.ResumePosition
 	10, // 6: chorale.v1.SubscribeRequest.slot:type_name -> chorale.v1.Slot
 	9,  // 7: chorale.v1.SubscribeRequest.until:type_name -> chorale.v1.Moment
 	9,  // 8: chorale.v1.SubscribeRequest.since:type_name -> chorale.v1.Moment
-	36, // 9: chorale.v1.Moment.time:type_name -> google.protobuf.Timestamp
+	38, // 9: chorale.v1.Moment.time:type_name -> google.protobuf.Timestamp
 	12, // 10: chorale.v1.Watermarks.watermarks:type_name -> chorale.v1.Watermark
 	14, // 11: chorale.v1.Watermarks.skips:type_name -> chorale.v1.Skip
 	13, // 12: chorale.v1.Watermark.unverified:type_name -> chorale.v1.UnverifiedRange
 	19, // 13: chorale.v1.SubscribeResponse.opened:type_name -> chorale.v1.Opened
-	27, // 14: chorale.v1.SubscribeResponse.topics:type_name -> chorale.v1.TopicName
+	29, // 14: chorale.v1.SubscribeResponse.topics:type_name -> chorale.v1.TopicName
 	18, // 15: chorale.v1.SubscribeResponse.trim_points:type_name -> chorale.v1.TrimPoint
 	17, // 16: chorale.v1.SubscribeResponse.deleted:type_name -> chorale.v1.DeletedTopic
 	16, // 17: chorale.v1.SubscribeResponse.deletions:type_name -> chorale.v1.Deletion
-	36, // 18: chorale.v1.Deletion.time:type_name -> google.protobuf.Timestamp
-	37, // 19: chorale.v1.Opened.report_every:type_name -> google.protobuf.Duration
-	38, // 20: chorale.v1.Opened.jumps:type_name -> chorale.v1.Jump
+	38, // 18: chorale.v1.Deletion.time:type_name -> google.protobuf.Timestamp
+	39, // 19: chorale.v1.Opened.report_every:type_name -> google.protobuf.Duration
+	40, // 20: chorale.v1.Opened.jumps:type_name -> chorale.v1.Jump
 	11, // 21: chorale.v1.Opened.watermarks:type_name -> chorale.v1.Watermarks
-	37, // 22: chorale.v1.ReportHandledResponse.report_every:type_name -> google.protobuf.Duration
+	39, // 22: chorale.v1.ReportHandledResponse.report_every:type_name -> google.protobuf.Duration
 	19, // 23: chorale.v1.ExplainResponse.opened:type_name -> chorale.v1.Opened
-	24, // 24: chorale.v1.ExplainResponse.parts:type_name -> chorale.v1.ExplainPart
-	26, // 25: chorale.v1.ExplainResponse.total:type_name -> chorale.v1.ExplainTotal
+	26, // 24: chorale.v1.ExplainResponse.parts:type_name -> chorale.v1.ExplainPart
+	28, // 25: chorale.v1.ExplainResponse.total:type_name -> chorale.v1.ExplainTotal
 	2,  // 26: chorale.v1.ExplainPart.source:type_name -> chorale.v1.ExplainPart.Source
-	23, // 27: chorale.v1.ExplainPart.bytes:type_name -> chorale.v1.Amount
-	23, // 28: chorale.v1.ExplainPart.messages:type_name -> chorale.v1.Amount
-	25, // 29: chorale.v1.ExplainPart.stores:type_name -> chorale.v1.Store
-	23, // 30: chorale.v1.ExplainTotal.bytes:type_name -> chorale.v1.Amount
-	23, // 31: chorale.v1.ExplainTotal.messages:type_name -> chorale.v1.Amount
-	37, // 32: chorale.v1.ExplainTotal.cold:type_name -> google.protobuf.Duration
-	30, // 33: chorale.v1.ListTopicsResponse.topics:type_name -> chorale.v1.TopicStats
+	25, // 27: chorale.v1.ExplainPart.bytes:type_name -> chorale.v1.Amount
+	25, // 28: chorale.v1.ExplainPart.messages:type_name -> chorale.v1.Amount
+	27, // 29: chorale.v1.ExplainPart.stores:type_name -> chorale.v1.Store
+	25, // 30: chorale.v1.ExplainTotal.bytes:type_name -> chorale.v1.Amount
+	25, // 31: chorale.v1.ExplainTotal.messages:type_name -> chorale.v1.Amount
+	39, // 32: chorale.v1.ExplainTotal.cold:type_name -> google.protobuf.Duration
+	32, // 33: chorale.v1.ListTopicsResponse.topics:type_name -> chorale.v1.TopicStats
 	3,  // 34: chorale.v1.Stream.Publish:input_type -> chorale.v1.PublishRequest
 	7,  // 35: chorale.v1.Stream.Subscribe:input_type -> chorale.v1.SubscribeRequest
 	20, // 36: chorale.v1.Stream.ReportHandled:input_type -> chorale.v1.ReportHandledRequest
-	7,  // 37: chorale.v1.Stream.Explain:input_type -> chorale.v1.SubscribeRequest
-	28, // 38: chorale.v1.Stream.ListTopics:input_type -> chorale.v1.ListTopicsRequest
-	39, // 39: chorale.v1.Stream.GetStatus:input_type -> chorale.v1.GetStatusRequest
-	31, // 40: chorale.v1.Stream.GetProducer:input_type -> chorale.v1.GetProducerRequest
-	35, // 41: chorale.v1.Stream.OpenProducer:input_type -> chorale.v1.OpenProducerRequest
-	33, // 42: chorale.v1.Stream.GetCheckpoint:input_type -> chorale.v1.GetCheckpointRequest
-	4,  // 43: chorale.v1.Stream.Publish:output_type -> chorale.v1.PublishResponse
-	15, // 44: chorale.v1.Stream.Subscribe:output_type -> chorale.v1.SubscribeResponse
-	21, // 45: chorale.v1.Stream.ReportHandled:output_type -> chorale.v1.ReportHandledResponse
-	22, // 46: chorale.v1.Stream.Explain:output_type -> chorale.v1.ExplainResponse
-	29, // 47: chorale.v1.Stream.ListTopics:output_type -> chorale.v1.ListTopicsResponse
-	40, // 48: chorale.v1.Stream.GetStatus:output_type -> chorale.v1.GetStatusResponse
-	32, // 49: chorale.v1.Stream.GetProducer:output_type -> chorale.v1.GetProducerResponse
-	32, // 50: chorale.v1.Stream.OpenProducer:output_type -> chorale.v1.GetProducerResponse
-	34, // 51: chorale.v1.Stream.GetCheckpoint:output_type -> chorale.v1.GetCheckpointResponse
-	43, // [43:52] is the sub-list for method output_type
-	34, // [34:43] is the sub-list for method input_type
+	22, // 37: chorale.v1.Stream.CatchUp:input_type -> chorale.v1.CatchUpRequest
+	7,  // 38: chorale.v1.Stream.Explain:input_type -> chorale.v1.SubscribeRequest
+	30, // 39: chorale.v1.Stream.ListTopics:input_type -> chorale.v1.ListTopicsRequest
+	41, // 40: chorale.v1.Stream.GetStatus:input_type -> chorale.v1.GetStatusRequest
+	33, // 41: chorale.v1.Stream.GetProducer:input_type -> chorale.v1.GetProducerRequest
+	37, // 42: chorale.v1.Stream.OpenProducer:input_type -> chorale.v1.OpenProducerRequest
+	35, // 43: chorale.v1.Stream.GetCheckpoint:input_type -> chorale.v1.GetCheckpointRequest
+	4,  // 44: chorale.v1.Stream.Publish:output_type -> chorale.v1.PublishResponse
+	15, // 45: chorale.v1.Stream.Subscribe:output_type -> chorale.v1.SubscribeResponse
+	21, // 46: chorale.v1.Stream.ReportHandled:output_type -> chorale.v1.ReportHandledResponse
+	23, // 47: chorale.v1.Stream.CatchUp:output_type -> chorale.v1.CatchUpResponse
+	24, // 48: chorale.v1.Stream.Explain:output_type -> chorale.v1.ExplainResponse
+	31, // 49: chorale.v1.Stream.ListTopics:output_type -> chorale.v1.ListTopicsResponse
+	42, // 50: chorale.v1.Stream.GetStatus:output_type -> chorale.v1.GetStatusResponse
+	34, // 51: chorale.v1.Stream.GetProducer:output_type -> chorale.v1.GetProducerResponse
+	34, // 52: chorale.v1.Stream.OpenProducer:output_type -> chorale.v1.GetProducerResponse
+	36, // 53: chorale.v1.Stream.GetCheckpoint:output_type -> chorale.v1.GetCheckpointResponse
+	44, // [44:54] is the sub-list for method output_type
+	34, // [34:44] is the sub-list for method input_type
 	34, // [34:34] is the sub-list for extension type_name
 	34, // [34:34] is the sub-list for extension extendee
 	0,  // [0:34] is the sub-list for field type_name
@@ -3732,15 +3832,15 @@ func file_chorale_v1_stream_proto_init() {
 	}
 	file_chorale_v1_stream_proto_msgTypes[10].OneofWrappers = []any{}
 	file_chorale_v1_stream_proto_msgTypes[16].OneofWrappers = []any{}
-	file_chorale_v1_stream_proto_msgTypes[26].OneofWrappers = []any{}
-	file_chorale_v1_stream_proto_msgTypes[27].OneofWrappers = []any{}
+	file_chorale_v1_stream_proto_msgTypes[28].OneofWrappers = []any{}
+	file_chorale_v1_stream_proto_msgTypes[29].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_chorale_v1_stream_proto_rawDesc), len(file_chorale_v1_stream_proto_rawDesc)),
 			NumEnums:      3,
-			NumMessages:   33,
+			NumMessages:   35,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -25,6 +25,7 @@ const (
 	Stream_Publish_FullMethodName       = "/chorale.v1.Stream/Publish"
 	Stream_Subscribe_FullMethodName     = "/chorale.v1.Stream/Subscribe"
 	Stream_ReportHandled_FullMethodName = "/chorale.v1.Stream/ReportHandled"
+	Stream_CatchUp_FullMethodName       = "/chorale.v1.Stream/CatchUp"
 	Stream_Explain_FullMethodName       = "/chorale.v1.Stream/Explain"
 	Stream_ListTopics_FullMethodName    = "/chorale.v1.Stream/ListTopics"
 	Stream_GetStatus_FullMethodName     = "/chorale.v1.Stream/GetStatus"
@@ -56,6 +57,11 @@ type StreamClient interface {
 	// SubscribeRequest.report_handled. Any node accepts the call, but only with the subscription's token. The code is
 	// NOT_FOUND if the subscription has ended.
 	ReportHandled(ctx context.Context, in *ReportHandledRequest, opts ...grpc.CallOption) (*ReportHandledResponse, error)
+	// CatchUp is a read barrier for an open subscription without an end. It returns the seq at which the stream ends, and
+	// the subscription sends its position as soon as it gets there. Any node accepts the call, but the subscription's
+	// node must reach the leader, even with allow_stale. The code is NOT_FOUND with the reason NO_STREAM if the stream
+	// has ended, or its node can't be reached: repeat the call with the ID of the next stream.
+	CatchUp(ctx context.Context, in *CatchUpRequest, opts ...grpc.CallOption) (*CatchUpResponse, error)
 	// Explain estimates what a subscription would read and deliver on this node, without reading messages from files. The
 	// responses list ranges of messages in seq order, and the last response has the total. The error codes are the same
 	// as for Subscribe. Experimental.
@@ -120,6 +126,16 @@ func (c *streamClient) ReportHandled(ctx context.Context, in *ReportHandledReque
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(ReportHandledResponse)
 	err := c.cc.Invoke(ctx, Stream_ReportHandled_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *streamClient) CatchUp(ctx context.Context, in *CatchUpRequest, opts ...grpc.CallOption) (*CatchUpResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(CatchUpResponse)
+	err := c.cc.Invoke(ctx, Stream_CatchUp_FullMethodName, in, out, cOpts...)
 	if err != nil {
 		return nil, err
 	}
@@ -227,6 +243,11 @@ type StreamServer interface {
 	// SubscribeRequest.report_handled. Any node accepts the call, but only with the subscription's token. The code is
 	// NOT_FOUND if the subscription has ended.
 	ReportHandled(context.Context, *ReportHandledRequest) (*ReportHandledResponse, error)
+	// CatchUp is a read barrier for an open subscription without an end. It returns the seq at which the stream ends, and
+	// the subscription sends its position as soon as it gets there. Any node accepts the call, but the subscription's
+	// node must reach the leader, even with allow_stale. The code is NOT_FOUND with the reason NO_STREAM if the stream
+	// has ended, or its node can't be reached: repeat the call with the ID of the next stream.
+	CatchUp(context.Context, *CatchUpRequest) (*CatchUpResponse, error)
 	// Explain estimates what a subscription would read and deliver on this node, without reading messages from files. The
 	// responses list ranges of messages in seq order, and the last response has the total. The error codes are the same
 	// as for Subscribe. Experimental.
@@ -263,6 +284,9 @@ func (UnimplementedStreamServer) Subscribe(*SubscribeRequest, grpc.ServerStreami
 }
 func (UnimplementedStreamServer) ReportHandled(context.Context, *ReportHandledRequest) (*ReportHandledResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method ReportHandled not implemented")
+}
+func (UnimplementedStreamServer) CatchUp(context.Context, *CatchUpRequest) (*CatchUpResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method CatchUp not implemented")
 }
 func (UnimplementedStreamServer) Explain(*SubscribeRequest, grpc.ServerStreamingServer[ExplainResponse]) error {
 	return status.Error(codes.Unimplemented, "method Explain not implemented")
@@ -335,6 +359,24 @@ func _Stream_ReportHandled_Handler(srv interface{}, ctx context.Context, dec fun
 	}
 	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
 		return srv.(StreamServer).ReportHandled(ctx, req.(*ReportHandledRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Stream_CatchUp_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(CatchUpRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(StreamServer).CatchUp(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Stream_CatchUp_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(StreamServer).CatchUp(ctx, req.(*CatchUpRequest))
 	}
 	return interceptor(ctx, in, info, handler)
 }
@@ -443,6 +485,10 @@ var Stream_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "ReportHandled",
 			Handler:    _Stream_ReportHandled_Handler,
+		},
+		{
+			MethodName: "CatchUp",
+			Handler:    _Stream_CatchUp_Handler,
 		},
 		{
 			MethodName: "GetStatus",

@@ -196,8 +196,8 @@ type SubscribeOptions struct {
 }
 
 // Subscription delivers exactly the messages that match its filters, in order, each once, whichever nodes
-// serve it. It verifies each message (see ViolationError). Any goroutine may call Position, TipSeq, Stale and Close at
-// any time. The other methods are not safe for concurrent use.
+// serve it. It verifies each message (see ViolationError). Any goroutine may call CatchUp, Position, TipSeq, Stale and
+// Close at any time. The other methods are not safe for concurrent use.
 type Subscription struct {
 	fetcher  *fetcher // prefetches frames (responses) in the background, and fails over
 	cancel   context.CancelFunc
@@ -214,6 +214,9 @@ type Subscription struct {
 	stale    atomic.Bool // the last frame was stale
 	staleEnd bool        // the end for Until came from a node without contact with the leader
 
+	hasEnd  bool
+	failure atomic.Pointer[error] // has err once the subscription has ended, for CatchUp
+
 	// Only the reading goroutine uses these.
 	current *Batch          // the batch that Next reads from
 	gaps    []verify.Gap    // not reported to the program yet
@@ -227,6 +230,7 @@ type Subscription struct {
 	mu       sync.Mutex
 	position verify.Position // covers only handled messages; only the reading goroutine writes it
 	received uint64          // the program has got inputs up to this seq, which may be after the position
+	barrier  barrier
 }
 
 // Subscribe opens a subscription and returns when a node has accepted it. ctx limits only this wait. Use Close to
@@ -264,6 +268,7 @@ func (c *Client) Subscribe(ctx context.Context, o SubscribeOptions) (*Subscripti
 
 	first := &source.first
 	f.live = first.Opened.GetLiveSeq()
+	f.source.Store(source)
 	f.scanned = first.Opened.AfterSeq
 	if !o.Until.IsZero() {
 		f.until = first.Opened.UntilSeq
@@ -273,6 +278,7 @@ func (c *Client) Subscribe(ctx context.Context, o SubscribeOptions) (*Subscripti
 		fetcher: f, cancel: cancel, expired: o.OnExpired, replaced: o.OnReplaced, deleted: o.OnDeleted, onLive: o.OnLive,
 		staleEnd: first.Stale && o.Until.dependsOnEnd(), onWarning: o.OnWarning, reader: o.reader,
 	}
+	s.hasEnd = !o.Until.IsZero()
 	s.stale.Store(first.Stale)
 	s.verifier, s.position = verify.Open(request, o.From.position.inner, filters, first, f.until)
 	f.resume.HistorySeq = s.position.History.End // tells the next node up to which seq deletions are no gap
@@ -488,6 +494,7 @@ func (s *Subscription) pass(seq uint64) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.position.Seq = seq
+	s.barrier.advance(seq)
 }
 
 // deliver prepares to return the messages up to seq. The position stays before them, because a timer may save it while
@@ -515,6 +522,7 @@ func (s *Subscription) markHandled() {
 	defer s.mu.Unlock()
 	s.position.Seq = s.returned
 	s.position.NotBefore = 0 // FromTime has nothing more to skip
+	s.barrier.advance(s.returned)
 }
 
 func (s *Subscription) handledSeq() uint64 {
@@ -579,6 +587,7 @@ func (s *Subscription) batch(ctx context.Context) (*Batch, error) {
 		}
 	}
 
+	s.failure.Store(new(s.err))
 	s.cancel()
 	return nil, s.err
 }

@@ -44,6 +44,7 @@ var httpRights = map[string]string{
 	"GET /debug/pprof/cmdline":               "no",
 	"GET /v1/status":                         anyToken,
 	"POST /v1/handled/x?seq=1":               anyToken,
+	"GET /v1/catch-up/x":                     anyToken,
 	"GET /v1/producers/x":                    anyToken,
 	"POST /v1/producers/x":                   "noabp",
 	"POST /v1/messages/a/x":                  "noap",

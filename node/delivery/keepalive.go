@@ -35,7 +35,7 @@ func idleInterval(subscriptions int64, maxMillis uint64) time.Duration {
 func onGrid(t time.Time) time.Time { return t.Add(-time.Duration(t.UnixNano()) % progressGrid) }
 
 // keepingAlive calls wait until that succeeds, and interrupts it whenever the client must hear from the node. wait must
-// fail only if its context ends.
+// fail only if its context ends, or if a keep-alive is due.
 func (d *sender) keepingAlive(ctx context.Context, wait func(context.Context) error) error {
 	for {
 		if err := wait(d.timer.until(ctx, d.due)); err == nil || ctx.Err() != nil {

@@ -53,6 +53,7 @@ type sender struct {
 	sent               uint64
 	due                time.Time
 	timer              dueTimer
+	target             uint64 // the last one of progress.Target that the sender has taken
 	keepAliveMillis    uint64 // announces d.due to the client
 	maxKeepAliveMillis uint64 // from the request
 	allowStale         bool   // from the request
@@ -214,7 +215,7 @@ func (d *sender) await(ctx context.Context) error {
 		return ctx.Err()
 	}
 	return d.keepingAlive(ctx, func(untilDue context.Context) error {
-		err := d.sub.Wait(untilDue)
+		err := d.waitOrCatchUp(untilDue)
 		if err != nil {
 			d.metered.throttled = "" // there is nothing to hold back
 		}

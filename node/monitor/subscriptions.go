@@ -48,6 +48,8 @@ type Subscription struct {
 	InSlot bool
 	// Jumps are those of the stream. They are no lag.
 	Jumps jump.List
+	// Target is the position for which the client waits. It needn't be set.
+	Target Target
 
 	handling           handling // compares the client's reports with what was sent
 	id                 uint64

@@ -2,6 +2,7 @@ package service
 
 import (
 	"context"
+	"fmt"
 	"math"
 	"slices"
 	"strings"
@@ -12,6 +13,7 @@ import (
 	"chorale/api"
 	"chorale/internal/access"
 	"chorale/internal/must"
+	"chorale/node/monitor"
 	"chorale/node/replica"
 	"chorale/node/service/servicetest"
 
@@ -71,6 +73,8 @@ func TestNoCallAnswersFromOldState(t *testing.T) {
 		"Read":        `{"filters":["a/**"],"until_tip":true}`,
 		"GetProducer": `{"producer":"p"}`,
 	}
+	stream, _ := r.service.console.Subscriptions.Add(&monitor.Subscription{Filters: []string{"a/**"}}, 0)
+	requests["CatchUp"] = fmt.Sprintf(`{"subscription_id":"%d.%s"}`, stream, r.service.replica.ID())
 	for name, call := range methods {
 		writes := call.rules().has(audited) || name == "Send" || name == "Commit"
 		if writes || call.rules().audience == nodes || name == GetMetrics.name {

@@ -3,9 +3,6 @@ package service
 import (
 	"context"
 	"fmt"
-	"slices"
-	"strconv"
-	"strings"
 
 	"chorale/api"
 	"chorale/internal/access"
@@ -13,8 +10,6 @@ import (
 	"chorale/node/delivery"
 	"chorale/node/monitor"
 	"chorale/node/replica"
-
-	"github.com/hashicorp/raft"
 )
 
 // This file passes the calls that read messages to package delivery, which calls back to check the caller's rights.
@@ -131,16 +126,13 @@ func (s *Caller) listTopics(
 var errNoSubscription = newError(NotFound, "NOT_FOUND",
 	"this token has no open subscription with that ID: use the subscription_id of the current stream", nil)
 
-// reportHandled handles ReportHandled, with which a subscriber says how far it has got, for the console. Behind a load
-// balancer, the call can arrive at another node than the subscription, so the ID names the node.
+// reportHandled handles ReportHandled, with which a subscriber says how far it has got, for the console.
 func (s *Caller) reportHandled(ctx context.Context, q *api.ReportHandledRequest) (*api.ReportHandledResponse, error) {
-	number, node, _ := strings.Cut(q.SubscriptionId, ".")
-	id, err := strconv.ParseUint(number, 10, 64)
-	if err != nil {
+	id, owner, ok := s.locateSubscription(q.SubscriptionId)
+	if !ok {
 		return nil, errNoSubscription
 	}
 
-	owner := raft.ServerID(node)
 	if owner == s.replica.ID() {
 		interval, ok := s.console.Subscriptions.Report(s.token.Identity(), id, q.Seq)
 		if !ok {
@@ -149,14 +141,10 @@ func (s *Caller) reportHandled(ctx context.Context, q *api.ReportHandledRequest)
 		return &api.ReportHandledResponse{ReportEvery: api.Duration(interval)}, nil
 	}
 
-	if s.forwarded || !slices.ContainsFunc(s.replica.Raft().Servers(), func(m raft.Server) bool { return m.ID == owner }) {
-		return nil, errNoSubscription
-	}
-
 	ctx, cancel := context.WithTimeout(ctx, nodeTimeout)
 	defer cancel()
 	answer := new(api.ReportHandledResponse)
 	q = knownFields(q)
-	q.SubscriptionId = fmt.Sprintf("%d.%s", id, node)
+	q.SubscriptionId = fmt.Sprintf("%d.%s", id, owner)
 	return answer, s.forward(ctx, owner, "ReportHandled", q, answer)
 }

@@ -30,6 +30,7 @@ var routes = []route{
 	{"POST", formPath, service.Read, (*exchange).subscribe},
 	{"GET", "/v1/load/{topic}", service.Load, (*exchange).load},
 	{"POST", "/v1/handled/{id}", service.ReportHandled, (*exchange).reportHandled},
+	{"GET", "/v1/catch-up/{id}", service.CatchUp, (*exchange).catchUp},
 	{"GET", "/v1/producers/{name}", service.GetProducer, (*exchange).producer},
 	{"POST", "/v1/producers/{name}", service.OpenProducer, (*exchange).openProducer},
 	{"GET", "/v1/groups", service.ListGroups, (*exchange).groups},

@@ -94,6 +94,10 @@ func (x *exchange) reportHandled() error {
 	return x.replyObject(unary(x, service.ReportHandled, &api.ReportHandledRequest{SubscriptionId: x.name, Seq: seq}))
 }
 
+func (x *exchange) catchUp() error {
+	return x.replyObject(unary(x, service.CatchUp, &api.CatchUpRequest{SubscriptionId: x.name}))
+}
+
 // compressor returns nil unless the client asks for compression. Accept-Encoding alone isn't enough, because browsers
 // and many libraries always send it, even on links where compression would only slow them down.
 func (x *exchange) compressor() (*compression.Stream, error) {

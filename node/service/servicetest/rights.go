@@ -58,6 +58,7 @@ var Rights = map[string]struct {
 	"ListTopics":           {"noasc", `{"filters":["a/**"]}`, false},
 	"GetStatus":            {Allowed: AnyToken},
 	"ReportHandled":        {Allowed: AnyToken},
+	"CatchUp":              {Allowed: AnyToken},
 	"GetProducer":          {Allowed: AnyToken},
 	"OpenProducer":         {"noabp", `{"producer_id":"AQAAAAAAAAAAAAAAAAAAAA==","instance":1}`, false},
 	"GetCheckpoint":        {"noasc", `{"topic":"a/x"}`, false},
