@@ -6,6 +6,7 @@ package accounts
 import (
 	"bytes"
 	"fmt"
+	"slices"
 	"strconv"
 )
 
@@ -75,28 +76,49 @@ func (s *Stream) Between(after, last uint64) *History {
 	return h
 }
 
-// Check compares the messages that a reader of one account receives with the history. It is not safe for concurrent
+// Check compares the messages that a reader of some accounts receives with the history. It is not safe for concurrent
 // use.
 //
 // Each message must be one that the reader should get, and must have a higher seq than the previous one. If their
 // number is right too, the reader has received exactly the right messages.
 type Check struct {
-	// Want is the number of the account's messages. Received counts those that Next has accepted.
+	// Want is the number of the accounts' messages. Received counts those that Next has accepted.
 	Want, Received uint64
 
-	history *History
-	account int
-	after   uint64 // the next message must have a higher seq
-	payload []byte // a buffer for the expected payload
+	history  *History
+	accounts []int
+	after    uint64 // the next message must have a higher seq
+	payload  []byte // a buffer for the expected payload
 }
 
-// Check returns a check for a reader of all messages of an account.
-func (h *History) Check(account int) *Check {
-	return &Check{Want: h.counts[account], history: h, account: account, after: h.after}
+// Check returns a check for a reader of all messages of one or more different accounts.
+func (h *History) Check(accounts ...int) *Check {
+	c := &Check{history: h, accounts: accounts, after: h.after}
+	for _, account := range accounts {
+		c.Want += h.counts[account]
+	}
+	return c
 }
 
-// Filter returns the filter that the reader must use.
-func (c *Check) Filter() string { return subtree(c.account) + "/**" }
+// Filter returns the filter of the first account.
+func (c *Check) Filter() string { return subtree(c.accounts[0]) + "/**" }
+
+// Filters returns a filter for each account.
+func (c *Check) Filters() (filters []string) {
+	for _, account := range c.accounts {
+		filters = append(filters, subtree(account)+"/**")
+	}
+	return filters
+}
+
+// Topics returns the topics of all accounts.
+func (c *Check) Topics() (names []string) {
+	for _, account := range c.accounts {
+		t := c.history.stream.topics[account]
+		names = append(names, t.alert, t.limit, t.trade)
+	}
+	return names
+}
 
 // Next checks the reader's next message.
 func (c *Check) Next(seq uint64, topic string, payload []byte) error {
@@ -111,8 +133,8 @@ func (c *Check) Next(seq uint64, topic string, payload []byte) error {
 		return fmt.Errorf("%s: message %d is %s %q, but %s %q was published",
 			c.Filter(), seq, topic, payload, published, c.payload)
 	}
-	if stream.account(seq) != c.account {
-		return fmt.Errorf("%s: message %d of %s doesn't match the filter", c.Filter(), seq, topic)
+	if !slices.Contains(c.accounts, stream.account(seq)) {
+		return fmt.Errorf("%s: message %d of %s doesn't match a filter", c.Filter(), seq, topic)
 	}
 
 	c.after = seq

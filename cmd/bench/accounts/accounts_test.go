@@ -16,8 +16,8 @@ type delivery struct {
 }
 
 // selected is the model of a reader: it filters the messages (after, last].
-func selected(t *rapid.T, s *Stream, after, last uint64, filter string) (out []delivery) {
-	filters, err := topic.ParseFilters(filter)
+func selected(t *rapid.T, s *Stream, after, last uint64, texts ...string) (out []delivery) {
+	filters, err := topic.ParseFilters(texts...)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -42,13 +42,18 @@ func verdict(c *Check, received []delivery) error {
 func TestCheck(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		const accounts = 12 // so that the name of account 1 is a prefix of other names
-		stream, account := NewStream(accounts), rapid.IntRange(0, accounts-1).Draw(t, "account")
+		stream := NewStream(accounts)
+		own := rapid.SliceOfNDistinct(rapid.IntRange(0, accounts-1), 1, 3, rapid.ID).Draw(t, "own")
 		last := rapid.Uint64Range(1, 50).Draw(t, "last")
 		after := rapid.Uint64Range(0, last).Draw(t, "after")
 		history := stream.Between(after, last)
 
-		want := selected(t, stream, after, last, history.Check(account).Filter())
-		if err := verdict(history.Check(account), want); err != nil {
+		want := selected(t, stream, after, last, history.Check(own...).Filters()...)
+		if err := verdict(history.Check(own...), want); err != nil {
+			t.Fatal(err)
+		}
+		byName := selected(t, stream, after, last, history.Check(own...).Topics()...)
+		if err := verdict(history.Check(own...), byName); err != nil {
 			t.Fatal(err)
 		}
 
@@ -61,7 +66,7 @@ func TestCheck(t *testing.T) {
 				}
 			}
 			for _, wrong := range replacements {
-				if verdict(history.Check(account), slices.Concat(want[:i], wrong, want[i+1:])) == nil {
+				if verdict(history.Check(own...), slices.Concat(want[:i], wrong, want[i+1:])) == nil {
 					t.Fatalf("accepted %v instead of %v", wrong, d)
 				}
 			}
