@@ -7,6 +7,7 @@ import (
 	"io"
 	"log"
 	"os"
+	"os/exec"
 	"slices"
 	"time"
 
@@ -14,11 +15,12 @@ import (
 	"chorale/client"
 	"chorale/client/admin"
 	"chorale/cmd/bench/accounts"
+	"chorale/internal/certs"
 	"chorale/internal/wait"
 	"chorale/jepsen/procs"
 )
 
-// This file is Chorale's side of the scenario crowd, in which many clients each recover one account at once.
+// This file is Chorale's side of the scenario crowd, in which many clients recover their accounts at once.
 //
 // A steady stream never ends, so its crowd never finds all merges finished. But the benchmark has to end the stream, in
 // order to repeat the measurement with cold caches. If the node simply went on, retention would delete messages and
@@ -31,8 +33,8 @@ type choraleArchive struct {
 	pace   int // messages per second of a steady stream with retention by age; 0 for a bulk load
 
 	cluster *procs.Cluster
-	node    *procs.Node // the only one
-	token   string      // empty without TLS
+	node    *procs.Node    // the only one
+	user    client.Options // see userOptions
 	clients []*client.Client
 	control *client.Client // one of the clients, which has all rights
 	frozen  *frozenFiles   // nil until Load has finished
@@ -60,14 +62,12 @@ func (c *choraleArchive) Start(ctx context.Context, dir string) (err error) {
 	if err := c.node.AwaitReady(ctx, 0); err != nil {
 		return err
 	}
-	c.token = ""
-	c.control, err = c.dial(ctx)
-	if err == nil && c.secure {
-		_, c.token, err = c.cluster.CreateToken(ctx, "bank/**")
-	}
+	c.user = client.Options{}
+	c.control, err = procs.Dial(c.node)
 	if err != nil {
 		return err
 	}
+	c.clients = append(c.clients, c.control)
 
 	tipIsFilled := func(s *api.GetStatusResponse) bool { return s.GetTip().GetFillFromSeq() == 0 }
 	return awaitStatus(ctx, c.control, tipIsFilled)
@@ -94,9 +94,28 @@ func (c *choraleArchive) configure(dir string) (err error) {
 	return nil
 }
 
+func (c *choraleArchive) caFile() string { return c.cluster.Certs.Files(c.node.Name).CA }
+
+// userOptions returns the options of an application's client: the defaults, and on a secure node TLS and a token. The
+// first call creates the token, so it comes after the history, whose messages must get the first seqs.
+func (c *choraleArchive) userOptions(ctx context.Context) (_ client.Options, err error) {
+	if !c.secure || c.user.Token != "" {
+		return c.user, nil
+	}
+	c.user.TLS, err = certs.Files{CA: c.caFile()}.ClientConfig()
+	if err == nil {
+		_, c.user.Token, err = c.cluster.CreateToken(ctx, "bank/**")
+	}
+	return c.user, err
+}
+
 // dial returns a client with an open connection, which lasts until Stop.
 func (c *choraleArchive) dial(ctx context.Context) (*client.Client, error) {
-	conn, err := dialWithToken(c.cluster, c.node, c.token)
+	options, err := c.userOptions(ctx)
+	if err != nil {
+		return nil, err
+	}
+	conn, err := dialWithToken(c.cluster, c.node, options.Token)
 	if err != nil {
 		return nil, err
 	}
@@ -141,13 +160,22 @@ func (c *choraleArchive) Load(ctx context.Context, s *accounts.Stream, messages 
 	return span{c.frozen.oldestSeq - 1, messages.last}, nil
 }
 
+// copyFrom takes the place of Load. It fills dir with the frozen files of a stopped node, and takes over its addresses,
+// which the files name. So the two nodes can only run in turns.
+func (c *choraleArchive) copyFrom(original *choraleArchive, dir string) (err error) {
+	c.cluster, err = procs.NewAt(c.binary, dir, []procs.Host{original.node.Host}, frozenFlags...)
+	if err != nil {
+		return err
+	}
+	c.node, c.frozen = c.cluster.Nodes[0], original.frozen
+	_, err = output(exec.Command("cp", "--archive", "--reflink=auto", original.node.Dir, c.node.Dir))
+	return err
+}
+
 // timeFor returns how long some messages take at the pace.
 func (c *choraleArchive) timeFor(messages uint64) time.Duration {
 	return time.Duration(messages) * time.Second / time.Duration(c.pace)
 }
-
-// generator returns the message that has a seq. It appends the payload to buf.
-type generator func(buf []byte, seq uint64) (topic string, payload []byte)
 
 // publish returns when the node has acknowledged the messages up to a seq.
 func (c *choraleArchive) publish(ctx context.Context, message generator, last uint64) error {
@@ -289,28 +317,48 @@ func (c *choraleArchive) Publisher(ctx context.Context) (func(string, []byte) er
 func (c *choraleArchive) Connect(ctx context.Context) (recoverer, error) {
 	conn, err := c.dial(ctx)
 	return func(ctx context.Context, check *accounts.Check) error {
-		history := client.SubscribeOptions{Filters: []string{check.Filter()}, From: client.First(), Until: client.AtTip()}
-		s, err := conn.Subscribe(ctx, history)
+		return readHistory(ctx, conn, check.Filters(), 0, check.Next)
+	}, err
+}
+
+func (c *choraleArchive) Unconnected(ctx context.Context) (recoverer, error) {
+	options, err := c.userOptions(ctx)
+	return func(ctx context.Context, check *accounts.Check) error {
+		conn, err := client.Dial([]string{c.node.API}, options)
 		if err != nil {
 			return err
 		}
-		defer s.Close()
+		defer conn.Close()
+		return readHistory(ctx, conn, check.Filters(), 0, check.Next)
+	}, err
+}
 
-		for {
-			batch, err := s.NextBatch(ctx)
-			if errors.Is(err, io.EOF) {
-				return check.End()
-			} else if err != nil {
+// readHistory passes on the stored messages that match the filters. If after is 0, it begins with the oldest one.
+func readHistory(ctx context.Context, conn *client.Client, filters []string, after uint64, receive receiver) error {
+	history := client.SubscribeOptions{Filters: filters, From: client.First(), Until: client.AtTip()}
+	if after > 0 {
+		history.From = client.AfterSeq(after)
+	}
+	s, err := conn.Subscribe(ctx, history)
+	if err != nil {
+		return err
+	}
+	defer s.Close()
+
+	for {
+		batch, err := s.NextBatch(ctx)
+		if errors.Is(err, io.EOF) {
+			return nil
+		} else if err != nil {
+			return err
+		}
+		for m := range batch.All() {
+			if err := receive(m.Seq, m.Topic, m.Payload); err != nil {
 				return err
 			}
-			for m := range batch.All() {
-				if err := check.Next(m.Seq, m.Topic, m.Payload); err != nil {
-					return err
-				}
-			}
-			batch.Release()
 		}
-	}, err
+		batch.Release()
+	}
 }
 
 // statusOf returns the status of the only node of a client.

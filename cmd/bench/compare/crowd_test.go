@@ -2,8 +2,10 @@ package main
 
 import (
 	"crypto/rand"
+	"maps"
 	"os"
 	"path/filepath"
+	"slices"
 	"testing"
 
 	"chorale/api"
@@ -42,5 +44,20 @@ func TestBytesPerMessageCountsEachMessageOnce(t *testing.T) {
 	}
 	if got := bytesPerMessage(files); got != 40 {
 		t.Errorf("got %g, want 40", got)
+	}
+}
+
+// Clients that shared an account would read each other's pages from the cache.
+func TestCrowdSharesNoAccount(t *testing.T) {
+	for _, l := range crowdLoads {
+		seen := map[int]bool{}
+		for client := range l.clients {
+			for _, account := range l.accountsOf(client) {
+				seen[account] = account < crowdAccounts
+			}
+		}
+		if len(seen) != l.clients*l.accounts || slices.Contains(slices.Collect(maps.Values(seen)), false) {
+			t.Errorf("%s: got %d different accounts, or some that don't exist", l.name, len(seen))
+		}
 	}
 }

@@ -41,6 +41,7 @@ type setup struct {
 	Small                 bool
 	Cores                 int
 	NATS, Postgres, Kafka string // versions
+	PgBouncer             string // its version; empty if there is none that the crowd can use
 }
 
 // record is the saved outcome of a part.
@@ -92,7 +93,7 @@ func runFigures(args []string) error {
 		if err != nil {
 			return err
 		}
-		failures = measureParts(selected, s, dir)
+		failures = measureParts(selected, f.Args(), s, dir)
 	}
 
 	all, err := readFigures(dir)
@@ -146,6 +147,8 @@ func describeSetup(commit string, small bool) (s setup, err error) {
 	}
 	s.NATS = strings.TrimPrefix(s.NATS, "v")
 
+	s.PgBouncer, _ = pgBouncerVersion() // only the crowd needs it, and says what is wrong
+
 	version, err := output(postgresCommand("/", "postgres", "--version"))
 	if err == nil {
 		_, err = fmt.Sscanf(version, "postgres (PostgreSQL) %s", &s.Postgres)
@@ -156,8 +159,9 @@ func describeSetup(commit string, small bool) (s setup, err error) {
 	return s, nil
 }
 
-// measureParts saves a record for each part, also for one that fails.
-func measureParts(selected []part, s setup, dir string) (failures error) {
+// measureParts saves a record for each part, also for one that fails. The further arguments override those of each
+// part, for example to add a baseline. The published tables have no column for that, so it also prints all results.
+func measureParts(selected []part, further []string, s setup, dir string) (failures error) {
 	if err := os.MkdirAll(dir, 0o755); err != nil {
 		return err
 	}
@@ -167,12 +171,16 @@ func measureParts(selected []part, s setup, dir string) (failures error) {
 	begun := time.Now()
 	for i, p := range selected {
 		log.Printf("=== part %d of %d: %s, which takes about %s at full scale", i+1, len(selected), p.name, p.takes)
-		r := &record{Setup: s, Args: p.arguments(s.Small)}
+		r := &record{Setup: s, Args: strings.Join(append([]string{p.arguments(s.Small)}, further...), " ")}
 		partBegun := time.Now()
 		err := r.measure(ctx, 3*p.takes+time.Minute)
 		r.Seconds = time.Since(partBegun).Seconds()
 		if ctx.Err() != nil { // an interruption keeps the part's earlier record
 			return errors.Join(failures, context.Cause(ctx))
+		}
+
+		if len(further) > 0 {
+			failures = errors.Join(failures, r.Results.writeTable(os.Stdout))
 		}
 
 		outcome := "is done"

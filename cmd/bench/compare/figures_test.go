@@ -122,7 +122,7 @@ func TestPublishAlone(t *testing.T) {
 	}
 
 	for page, want := range map[string]string{
-		readmePage:     "(commit later) | 1 | 0.32 s | PostgreSQL, an index for this query: **0.039 s** |\n",
+		readmePage:     "(commit later) | 1 | **0.25 µs** | PostgreSQL, an index for this query: 0.65 µs<br>Kafka",
 		benchmarksPage: only.blocks()["large"] + " These figures are from commit later.\n",
 	} {
 		got := read(t, root, page)

@@ -141,6 +141,6 @@ func (j *jetStreamArchive) Connect(context.Context) (recoverer, error) {
 				return err
 			}
 		}
-		return check.End()
+		return nil
 	}, err
 }

@@ -286,12 +286,14 @@ var recycledRecords recordPool
 // recordPool implements kgo.PoolRecords.
 type recordPool struct{ sync.Pool }
 
-// GetRecords drops a slice that is far too large, so that many small batches don't hold much memory.
-func (p *recordPool) GetRecords(n int) []kgo.Record {
-	if records, ok := p.Get().(*[]kgo.Record); ok && n <= cap(*records) && cap(*records) <= 4*n+16 {
-		return (*records)[:n]
-	}
-	return make([]kgo.Record, n)
-}
-
+func (p *recordPool) GetRecords(n int) []kgo.Record   { return fromPool[kgo.Record](&p.Pool, n) }
 func (p *recordPool) PutRecords(records []kgo.Record) { p.Put(&records) }
+
+// fromPool returns a slice of n elements. It drops one that is far too large, so that many small batches don't hold
+// much memory. A new one has some room, because the next batch may be a little larger.
+func fromPool[T any](p *sync.Pool, n int) []T {
+	if s, ok := p.Get().(*[]T); ok && n <= cap(*s) && cap(*s) <= 4*n+16 {
+		return (*s)[:n]
+	}
+	return make([]T, n, n+n/8)
+}

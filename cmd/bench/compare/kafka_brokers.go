@@ -7,6 +7,7 @@ import (
 	"log"
 	"os"
 	"path/filepath"
+	"slices"
 	"time"
 
 	"chorale/jepsen/procs/kafkabroker"
@@ -35,8 +36,10 @@ type kafkaCluster struct {
 	size   int
 	dir    string
 	warmUp time.Duration // for each broker
+	secure bool          // clients need TLS and a password
 
 	brokers []*kafkabroker.Broker // nil until the first start
+	login   []kgo.Opt             // what a client of a secure cluster needs
 	control *kgo.Client
 	isWarm  bool
 	topics  int // how many were created
@@ -73,11 +76,19 @@ func (c *kafkaCluster) start(ctx context.Context) (err error) {
 	})
 }
 
-func (c *kafkaCluster) create() error {
+func (c *kafkaCluster) create() (err error) {
 	if err := os.MkdirAll(c.dir, 0o755); err != nil {
 		return err
 	}
-	brokers, err := kafkabroker.NewCluster(c.dir, c.size, brokerSettings...)
+	var tlsSettings []string
+	if c.secure {
+		tlsSettings, c.login, err = secureKafka(c.dir)
+		if err != nil {
+			return err
+		}
+	}
+
+	brokers, err := kafkabroker.NewCluster(c.dir, c.size, slices.Concat(brokerSettings, tlsSettings)...)
 	if err != nil {
 		return fmt.Errorf("prepare Kafka, which needs Java 25 and Maven: %w", err)
 	}
@@ -113,7 +124,7 @@ func (c *kafkaCluster) connect(options ...kgo.Opt) (*kgo.Client, error) {
 	for _, b := range c.brokers {
 		addresses = append(addresses, b.Address)
 	}
-	return kgo.NewClient(append(options,
+	return kgo.NewClient(append(slices.Concat(options, c.login),
 		kgo.SeedBrokers(addresses...),
 		kgo.DisableClientMetrics(),
 		kgo.MetadataMinAge(50*time.Millisecond),

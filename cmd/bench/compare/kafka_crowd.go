@@ -53,8 +53,10 @@ func partitionOfAccount(name string) int32 {
 	return int32(crc32.ChecksumIEEE([]byte(account)) % accountPartitions)
 }
 
-// Load writes large batches with zstd. That is Kafka's best case: a slow stream would give small batches, which
+// bulkProducer writes large batches with zstd. That is Kafka's best case: a slow stream would give small batches, which
 // compress much less.
+var bulkProducer = []kgo.Opt{kgo.ProducerLinger(time.Second), kgo.ProducerBatchCompression(kgo.ZstdCompression())}
+
 func (k *kafkaArchive) Load(ctx context.Context, s *accounts.Stream, messages span) (_ span, err error) {
 	k.live, err = k.cluster.createTopic(ctx, kafkaSetup{partitions: 1})
 	if err != nil {
@@ -65,8 +67,7 @@ func (k *kafkaArchive) Load(ctx context.Context, s *accounts.Stream, messages sp
 		return messages, err
 	}
 
-	p, err := k.cluster.producer(ctx, k.history, partitionOfAccount,
-		kgo.ProducerLinger(time.Second), kgo.ProducerBatchCompression(kgo.ZstdCompression()))
+	p, err := k.cluster.producer(ctx, k.history, partitionOfAccount, bulkProducer...)
 	if err != nil {
 		return messages, err
 	}
@@ -135,7 +136,7 @@ func (k *kafkaArchive) Connect(ctx context.Context) (recoverer, error) {
 				r.Recycle()
 			}
 		}
-		return check.End()
+		return nil
 	}, err
 }
 

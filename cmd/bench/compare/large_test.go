@@ -21,10 +21,10 @@ func TestDeskCheckNoticesEachMistake(t *testing.T) {
 		{"a wrong payload", 1 + desks, nextTopic, payload, false},
 	} {
 		check := &deskCheck{stream: stream}
-		if err := checkNext(check, 1, []byte(topic), payload); err != nil {
+		if err := check.next(1, topic, payload); err != nil {
 			t.Fatal(err)
 		}
-		if err := checkNext(check, c.seq, c.topic, c.payload); (err == nil) != c.right {
+		if err := check.next(c.seq, c.topic, c.payload); (err == nil) != c.right {
 			t.Errorf("%s: got the error %v", c.name, err)
 		}
 	}

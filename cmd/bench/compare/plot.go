@@ -19,6 +19,7 @@ const (
 // crowdSystems has the title of each system that takes part in the scenario crowd.
 var crowdSystems = map[string]string{
 	"chorale": "Chorale", "postgres": "PostgreSQL", "js": "NATS JetStream", "kafka-accounts": "Kafka",
+	"baseline": "Baseline", "pgbouncer": "PgBouncer",
 }
 
 // bar is the time of one system on one disk.
@@ -31,7 +32,7 @@ type bar struct {
 func crowdBars(r *results, prefix, disk string) (bars []bar) {
 	times, delivered := r.row(prefix+crowdTime), r.row(prefix+crowdDelivered)
 	for _, s := range r.Systems {
-		if times == nil || times.Median(s) == 0 {
+		if times == nil || times.Median(s) == 0 || s == "baseline" { // the picture compares systems, not versions
 			continue
 		}
 
@@ -56,7 +57,7 @@ func drawCrowd(r *results, iops int) ([]byte, error) {
 		return nil, errors.New("nothing to plot: -plot needs a result of -scenarios crowd")
 	}
 
-	stored := r.row(crowdStored).Median(bars[0].system)
+	stored := r.row(crowdStored).Median(r.Systems[0])
 	title := "1,000 clients recover one account each from " + millions(stored) + " messages"
 	p := plot.New(title, plotWidth, plotTop+len(bars)*barStep+10)
 	p.Text(20, 32, plot.Title, title)

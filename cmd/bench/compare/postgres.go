@@ -13,6 +13,7 @@ import (
 	"path/filepath"
 	"runtime"
 	"slices"
+	"unsafe"
 
 	"chorale/cmd/bench/accounts"
 	"chorale/jepsen/procs"
@@ -42,7 +43,8 @@ type postgres struct {
 	security
 	partitions int      // into which Load divides the messages
 	settings   []string // override postgresSettings
-	url        string
+	url        string   // for clients
+	adminURL   string
 	server     *exec.Cmd
 	pool       chan *pgconn.PgConn
 	writer     *postgresWriter // of Publisher
@@ -82,13 +84,13 @@ func (p *postgres) Start(ctx context.Context, dir string) error {
 		return err
 	}
 	host, port, _ := net.SplitHostPort(ports[0])
-	p.url = "postgres://postgres@" + ports[0] + "?sslmode=disable"
+	p.adminURL = "postgres://postgres@" + ports[0] + "?sslmode=disable"
+	p.url = p.adminURL
 	p.pool = make(chan *pgconn.PgConn, poolSize)
 
 	var tlsSettings []string
-	var appURL string
 	if p.secure {
-		tlsSettings, appURL, err = securePostgres(dir, ports[0])
+		tlsSettings, err = securePostgres(dir)
 		if err != nil {
 			return err
 		}
@@ -107,7 +109,7 @@ func (p *postgres) Start(ctx context.Context, dir string) error {
 	if err := await(ctx, p.growPool); err != nil || !p.secure {
 		return err
 	}
-	return p.switchToAppRole(ctx, appURL)
+	return p.switchToAppRole(ctx, p.appURL(ports[0]))
 }
 
 func (p *postgres) growPool(ctx context.Context) error {
@@ -199,6 +201,22 @@ func (p *postgres) exec(ctx context.Context, sql string) error {
 	conn := <-p.pool
 	defer func() { p.pool <- conn }()
 	return conn.Exec(ctx, sql).Close()
+}
+
+// inBinary asks for all columns of a result in the binary format.
+var inBinary = []int16{1}
+
+// passRows passes on rows with a seq, a topic and a payload. If receive fails, the connection can only be closed.
+func passRows(rows *pgconn.ResultReader, receive receiver) error {
+	for rows.NextRow() {
+		row := rows.Values()
+		topic := unsafe.String(unsafe.SliceData(row[1]), len(row[1])) // Chorale's client doesn't copy the topic either
+		if err := receive(binary.BigEndian.Uint64(row[0]), topic, row[2]); err != nil {
+			return err
+		}
+	}
+	_, err := rows.Close()
+	return err
 }
 
 const columns = "(seq bigint, topic text, payload text)"

@@ -2,7 +2,7 @@ package main
 
 import (
 	"context"
-	"encoding/binary"
+	"crypto/tls"
 	"errors"
 	"strconv"
 	"strings"
@@ -14,47 +14,99 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 )
 
-// This file has PostgreSQL's clients in the scenario crowd, in which many clients each recover one account at once.
+// This file has PostgreSQL's clients in the scenario crowd, in which many clients recover their accounts at once.
 
-// recoverQuery asks for a range of topics. With LIKE, only a plan for one particular pattern could use the index, so
-// the server would plan each query anew.
-const recoverQuery = "select seq, topic, payload from m where topic >= $1 and topic < $2 order by seq"
+// crowdSettings give each client room for its own connection. A prepared query is planned only once, and reads only
+// the covering indexes.
+var crowdSettings = []string{
+	"max_connections=" + strconv.Itoa(crowdClients+100),
+	"plan_cache_mode=force_generic_plan", "enable_seqscan=off", "enable_bitmapscan=off",
+}
+
+// recoverQueries has the prepared queries by name. One account is a range of topics. With LIKE, only a plan for one
+// particular pattern could use the index, so the server would plan each query anew.
+var recoverQueries = map[string]string{
+	"range": "select seq, topic, payload from m where topic >= $1 and topic < $2 order by seq",
+	"list":  "select seq, topic, payload from m where topic = any($1::text[]) order by seq",
+}
+
+// recoverQuery returns the name and the arguments of a client's query.
+func recoverQuery(check *accounts.Check) (name string, args [][]byte) {
+	if len(check.Filters()) > 1 {
+		return "list", [][]byte{[]byte("{" + strings.Join(check.Topics(), ",") + "}")}
+	}
+	root := strings.TrimSuffix(check.Filter(), "/**")
+	return "range", [][]byte{[]byte(root + "/"), []byte(root + "0")} // the digit follows the slash in ASCII
+}
+
+// planRecoveries prepares the queries. The server makes a plan at the first execution, so each runs once, for nothing.
+func planRecoveries(ctx context.Context, conn *pgconn.PgConn) error {
+	for name, nothing := range map[string][][]byte{"range": {{}, {}}, "list": {[]byte("{}")}} {
+		if _, err := conn.Prepare(ctx, name, recoverQueries[name], nil); err != nil {
+			return err
+		}
+		if err := conn.ExecPrepared(ctx, name, nothing, nil, nil).Read().Err; err != nil {
+			return err
+		}
+	}
+	return nil
+}
 
 // Connect returns a client of the pool. Its first call opens all connections.
 func (p *postgres) Connect(ctx context.Context) (recoverer, error) {
 	if len(p.pool) == poolSize {
 		return p.recover, nil
 	}
-	return p.recover, p.preparePool(ctx, poolSize, func(conn *pgconn.PgConn) error {
-		if err := conn.Exec(ctx, "set plan_cache_mode = force_generic_plan").Close(); err != nil {
-			return err
-		}
-		if _, err := conn.Prepare(ctx, "recover", recoverQuery, nil); err != nil {
-			return err
-		}
-		// The server makes the plan at the first execution. This range is empty.
-		return conn.ExecPrepared(ctx, "recover", [][]byte{{}, {}}, nil, nil).Read().Err
-	})
+	return p.recover, p.preparePool(ctx, poolSize, func(conn *pgconn.PgConn) error { return planRecoveries(ctx, conn) })
 }
 
 func (p *postgres) recover(ctx context.Context, check *accounts.Check) error {
 	conn := <-p.pool
 	defer func() { p.pool <- conn }()
 
-	root := strings.TrimSuffix(check.Filter(), "/**")
-	subtree := [][]byte{[]byte(root + "/"), []byte(root + "0")} // the digit follows the slash in ASCII
-	inBinary := []int16{1}
-	return checkRows(conn.ExecPrepared(ctx, "recover", subtree, nil, inBinary), check)
+	name, args := recoverQuery(check)
+	return passRows(conn.ExecPrepared(ctx, name, args, nil, inBinary), check.Next)
 }
 
-func checkRows(rows *pgconn.ResultReader, check *accounts.Check) error {
-	var wrong error
-	for wrong == nil && rows.NextRow() {
-		row := rows.Values()
-		wrong = check.Next(binary.BigEndian.Uint64(row[0]), string(row[1]), row[2])
+// Unconnected returns a client for which the server starts a process.
+func (p *postgres) Unconnected(context.Context) (recoverer, error) { return connectingRecoverer(p.url) }
+
+// connectingRecoverer returns a client that connects with TLS, and then prepares and runs its query in one round trip.
+func connectingRecoverer(url string) (recoverer, error) {
+	config, err := pgconn.ParseConfig(url)
+	if err != nil {
+		return nil, err
 	}
-	_, err := rows.Close()
-	return errors.Join(wrong, err, check.End())
+	// Before version 18, PostgreSQL accepts only this curve, and a wrong guess would cost another round trip.
+	config.TLSConfig.CurvePreferences = []tls.CurveID{tls.CurveP256}
+
+	return func(ctx context.Context, check *accounts.Check) error {
+		conn, err := pgconn.ConnectConfig(ctx, config)
+		if err != nil {
+			return err
+		}
+		defer conn.Close(ctx)
+
+		name, args := recoverQuery(check)
+		pipeline := conn.StartPipeline(ctx)
+		pipeline.SendPrepare(name, recoverQueries[name], nil)
+		pipeline.SendQueryPrepared(name, args, nil, inBinary)
+		if err := pipeline.Sync(); err != nil {
+			return err
+		}
+
+		if _, err := pipeline.GetResults(); err != nil { // the description of the statement
+			return err
+		}
+		rows, err := pipeline.GetResults()
+		if err != nil {
+			return err
+		}
+		if err := passRows(rows.(*pgconn.ResultReader), check.Next); err != nil {
+			return err
+		}
+		return pipeline.Close() // a pooler would drop its connection to the server if the client left before the end
+	}, nil
 }
 
 // postgresWriter inserts the live stream. Like Chorale's publisher, it doesn't wait for each message: the rows that

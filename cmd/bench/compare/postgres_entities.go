@@ -41,9 +41,7 @@ func (p *postgresOrders) Fill(ctx context.Context, dir string, orders int) error
 }
 
 func (p *postgresOrders) Secure(ctx context.Context, dir string) error {
-	p.Stop()
-	p.SetSecure(true)
-	if err := p.Start(ctx, dir); err != nil {
+	if err := p.restartSecurely(ctx, dir); err != nil {
 		return err
 	}
 	return p.connect(ctx)
@@ -77,7 +75,6 @@ func (p *postgresOrders) query(ctx context.Context, name string, order int) (eve
 	conn := <-p.pool
 	defer func() { p.pool <- conn }()
 
-	inBinary := []int16{1}
 	result := conn.ExecPrepared(ctx, name, [][]byte{[]byte(orderTopic(order))}, nil, inBinary).Read()
 	for _, row := range result.Rows {
 		seq = binary.BigEndian.Uint64(row[0])

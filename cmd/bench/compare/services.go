@@ -1,12 +1,11 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
-	"os"
 	"path/filepath"
-	"syscall"
 	"time"
 
 	drill "chorale/cmd/bench/crowd"
@@ -50,27 +49,11 @@ const (
 	servicesMemory       = "server's memory, MiB"
 )
 
-// firmServer is a system that stores the history of the services.
-type firmServer interface {
-	// Fill starts the server in an empty directory, and stores the history.
-	Fill(ctx context.Context, dir string, h *drill.History) error
-	// Reader returns the function with which the services of a crowd read. The measured time begins afterwards.
-	Reader(ctx context.Context, crowd serviceCrowd) (serviceReader, error)
-	// PID returns the ID of the server's main process.
-	PID() int
-	Stop()
-}
-
-// serviceReader passes a service its messages until it is done. Each call has its own connection, and closes it.
-type serviceReader func(context.Context, *drill.Service) error
-
-// firm has the servers of the scenario. They keep running from their first round until stop.
+// firm is the state of the scenario.
 type firm struct {
-	dir     string
-	history *drill.History
-
-	servers map[string]firmServer
-	filled  map[string]error // by system; a load that has failed isn't repeated
+	subtreeServers
+	messages *drill.History
+	subtrees map[int][]subtree // by their number, which each crowd chooses
 }
 
 // prepare must be called before run. The servers' data goes into dir.
@@ -79,8 +62,7 @@ func (f *firm) prepare(programs programs, dir string, total int) error {
 		return fmt.Errorf("in services, -messages must be at least %d", firmTopics)
 	}
 
-	f.dir = dir
-	f.history = &drill.History{
+	f.messages = &drill.History{
 		Prefix:   "firm",
 		ID:       "1",
 		Messages: total,
@@ -88,18 +70,31 @@ func (f *firm) prepare(programs programs, dir string, total int) error {
 		Size:     firmPayloadSize,
 		Nested:   true,
 	}
-	f.filled = map[string]error{}
-	f.servers = map[string]firmServer{
-		"chorale":  &choraleFirm{choraleArchive{binary: programs.chorale}},
-		"postgres": &postgresFirm{},
+	whole := f.messages.Whole()
+	history := dividedHistory{
+		message: func(buf []byte, seq uint64) (string, []byte) { return whole.Message(int(seq-1), buf) },
+		last:    uint64(total),
+	}
+
+	// PostgreSQL gets a copy of the history for each crowd. With only the tables of the ten subtrees, it would have to
+	// merge ten indexes for a service that reads everything.
+	f.subtrees = map[int][]subtree{}
+	for _, crowd := range serviceCrowds {
+		for i, part := range f.messages.Subtrees(crowd.subtrees) {
+			f.subtrees[crowd.subtrees] = append(f.subtrees[crowd.subtrees], subtree{part.Filter, i, crowd.subtrees})
+		}
+		history.subtrees = append(history.subtrees, f.subtrees[crowd.subtrees]...)
+	}
+
+	f.subtreeServers = subtreeServers{
+		dir:     filepath.Join(dir, "services"),
+		history: history,
+		servers: map[string]subtreeServer{
+			"chorale":  newChoraleSubtrees(programs.chorale, false),
+			"postgres": &postgresSubtrees{buffers: "5GB", pooled: true},
+		},
 	}
 	return nil
-}
-
-func (f *firm) stop() {
-	for _, server := range f.servers {
-		server.Stop()
-	}
 }
 
 // run fills a system in its first round, and measures each crowd.
@@ -107,41 +102,47 @@ func (f *firm) run(name string, r run) error {
 	ctx, cancel := context.WithTimeout(context.Background(), scenarioTimeout+2*r.busy)
 	defer cancel()
 
-	if _, tried := f.filled[name]; !tried {
-		f.filled[name] = f.fill(ctx, name)
-	}
-	if err := f.filled[name]; err != nil {
-		return fmt.Errorf("load the history: %w", err)
+	server, err := f.get(ctx, name)
+	if err != nil {
+		return err
 	}
 
 	for _, crowd := range serviceCrowds {
 		crowd.clients = max(1, int(float64(crowd.clients)*r.scale))
-		if err := f.measure(ctx, f.servers[name], crowd, r); err != nil {
+		if err := f.measure(ctx, server, crowd, r); err != nil {
 			return fmt.Errorf("services that read %s: %w", crowd.reads, err)
 		}
 	}
 	return nil
 }
 
-func (f *firm) fill(ctx context.Context, name string) error {
-	dir := filepath.Join(f.dir, "services-"+name)
-	if err := os.Mkdir(dir, 0o755); err != nil {
-		return err
-	}
+// errServiceDone ends the read of a service that needs no more messages.
+var errServiceDone = errors.New("the service is done")
 
-	defer syscall.Sync() // otherwise, the kernel would finish these writes during a measurement
-	return f.servers[name].Fill(ctx, dir, f.history)
+// feed passes a service its messages until it is done.
+func feed(ctx context.Context, service *drill.Service, s subtree, read subtreeReader) error {
+	err := read(ctx, s, service.After, func(seq uint64, topic string, payload []byte) error {
+		if err := service.Receive(seq, topic, payload); err != nil || !service.Done() {
+			return err
+		}
+		return errServiceDone
+	})
+
+	if errors.Is(err, errServiceDone) {
+		return nil
+	}
+	return cmp.Or(err, errors.New("the server has ended the read before the last message"))
 }
 
-func (f *firm) measure(ctx context.Context, server firmServer, crowd serviceCrowd, r run) error {
+func (f *firm) measure(ctx context.Context, server subtreeServer, crowd serviceCrowd, r run) error {
 	services := &drill.Services{
 		Clients:  crowd.clients,
 		Subtrees: crowd.subtrees,
 		Speed:    crowd.speed,
 		For:      r.busy,
-		History:  f.history,
+		History:  f.messages,
 	}
-	for n := 0; n < f.history.Messages; n += firmTopics {
+	for n := 0; n < f.messages.Messages; n += firmTopics {
 		services.Seqs = append(services.Seqs, uint64(n+1))
 	}
 
@@ -149,7 +150,7 @@ func (f *firm) measure(ctx context.Context, server firmServer, crowd serviceCrow
 	if err != nil {
 		return err
 	}
-	read, err := server.Reader(ctx, crowd)
+	read, err := server.Reader(ctx, crowd.clients)
 	if err != nil {
 		return err
 	}
@@ -163,7 +164,9 @@ func (f *firm) measure(ctx context.Context, server firmServer, crowd serviceCrow
 		return err
 	})
 
-	report := services.Run(ctx, read)
+	report := services.Run(ctx, func(ctx context.Context, s *drill.Service) error {
+		return feed(ctx, s, f.subtrees[crowd.subtrees][s.Subtree], read)
+	})
 	if err := errors.Join(report.Err(), sampling.Wait()); err != nil {
 		return err
 	}

@@ -13,6 +13,9 @@ import (
 // limitedReads is how many reads per second the limited disk allows.
 const limitedReads = 3000
 
+// linkMegabits is how many megabits per second the limited link allows.
+const linkMegabits = 1000
+
 // part is one comparison, with its table in benchmarks.md.
 type part struct {
 	name  string
@@ -24,8 +27,8 @@ type part struct {
 
 var parts = []part{
 	{
-		name: "crowd", takes: 12 * time.Minute, table: crowdTable,
-		args: "-scenarios crowd -systems chorale,postgres -messages 47000000 -week 40000000 -pace 100000 " +
+		name: "crowd", takes: 17 * time.Minute, table: crowdTable,
+		args: "-scenarios crowd -systems chorale,postgres,pgbouncer -messages 47000000 -week 40000000 -pace 100000 " +
 			fmt.Sprint("-iops ", limitedReads, " -rounds 3"),
 		small: "-messages 1400000 -week 1200000 -pace 50000",
 	},
@@ -50,9 +53,10 @@ var parts = []part{
 		small: "-messages 50000 -for 300ms",
 	},
 	{
-		name: "large", takes: 2 * time.Minute, table: largeTable,
-		args:  "-scenarios large -systems chorale,postgres -messages 16000000 -rounds 3",
-		small: "-messages 200000",
+		name: "large", takes: 5 * time.Minute, table: largeTable,
+		args: "-scenarios large -systems chorale,postgres,kafka-subtrees -messages 16000000 " +
+			fmt.Sprint("-link ", linkMegabits, " -jvm-warm-up 15s -rounds 3"),
+		small: "-messages 200000 -jvm-warm-up 500ms",
 	},
 	{
 		name: "services", takes: 5 * time.Minute, table: servicesTable,
@@ -82,7 +86,7 @@ var parts = []part{
 	{
 		name: "kafka", takes: 11 * time.Minute, table: kafkaTables,
 		args: "-scenarios publish,recover,failover,crowd " +
-			"-systems chorale,kafka-fsync,kafka,kafka-subtrees,kafka-accounts -only 128,1024,JSON,recover " +
+			"-systems chorale,kafka-fsync,kafka,kafka-subtrees,kafka-accounts -only 128,1024,JSON,recover,plain " +
 			"-for 5s -messages 2000000 -crowd-messages 6000000 -jvm-warm-up 15s -rounds 3",
 		small: "-for 300ms -warm-up 5 -messages 50000 -crowd-messages 600000 -jvm-warm-up 500ms",
 	},
@@ -159,6 +163,7 @@ var (
 	threeNodesColumn = column{"chorale", "Chorale, three nodes"}
 	oneNodeColumn    = column{"chorale-single", "Chorale, one node"}
 	postgresColumn   = column{"postgres", "PostgreSQL, one server"}
+	poolerColumn     = column{"pgbouncer", "PostgreSQL behind PgBouncer"}
 	syncedColumn     = column{"js-fsync", "JetStream, synced"}
 	defaultColumn    = column{"js", "JetStream, not synced"}
 	batchColumn      = column{"js-batch", "JetStream, not synced, batch client"}
@@ -169,6 +174,7 @@ var (
 	kafkaSyncedColumn  = column{"kafka-fsync", "Kafka, one partition, synced"}
 	onePartitionColumn = column{"kafka", "Kafka, one partition"}
 	partitionsColumn   = column{"kafka-subtrees", "Kafka, a partition per subtree"}
+	largeKafkaColumn   = column{"kafka-subtrees", "Kafka, a partition for this subtree"}
 	accountsColumn     = column{"kafka-accounts", "Kafka, one broker, " + count(accountPartitions) + " partitions"}
 )
 
@@ -209,12 +215,31 @@ func crowdTable(r *record) string {
 	limited := "on a disk with " + count(limitedReads) + " reads per second"
 	t := newSystemsTable(r, "", column{"chorale", "Chorale, one node"}, postgresColumn)
 	t.row("time until the last client is done, on this machine's disk", crowdTime, lowerWins(seconds))
-	t.row("the same, with TLS and a token or password", withTLS+crowdTime, lowerWins(seconds))
 	t.row("time until the last client is done, "+limited, limitedDisk+crowdTime, lowerWins(seconds))
 	t.row("disk reads of the crowd, on the limited disk", limitedDisk+crowdReads, lowerWins(count))
 	t.row("the crowd's messages that arrived and were verified", limitedDisk+crowdDelivered, noWinner(percent))
 	t.spaceRows()
-	return t.String() + "\n\n![A bar chart of the times in the table above.](../img/crowd.svg)"
+
+	secure := newSystemsTable(r, "time until the last client is done, with TLS and a token or password",
+		column{"chorale", "Chorale, one node"}, postgresColumn, poolerColumn)
+	for _, l := range []crowdLoad{openForOne, connectingForOne, openForTwenty, connectingForTwenty} {
+		title, columns := l.title()+", and must connect first", secure.columns
+		if !l.connecting {
+			title, columns = l.title()+", on open connections", columns[:2]
+		}
+		secure.add(title, r.cells(l.label+crowdTime, lowerWins(seconds), columns...)...)
+	}
+
+	const picture = "![A bar chart of the times in the table above.](../img/crowd.svg)"
+	return fmt.Sprintf("%s\n\n%s\n\n%s\n\nPgBouncer has the version %s.", t, picture, secure, r.Setup.PgBouncer)
+}
+
+func (l crowdLoad) title() string {
+	each := "one account"
+	if l.accounts > 1 {
+		each = fmt.Sprint(l.accounts, " accounts")
+	}
+	return count(float64(l.clients)) + " clients recover " + each + " each"
 }
 
 // spaceRows adds the size of the crowd's history.
@@ -260,14 +285,28 @@ func recoveriesBeside(r *record, together, divided column) string {
 	return t.String()
 }
 
+// limitedLink is the speed of the limited link, in words.
+var limitedLink = fmt.Sprint(linkMegabits/1000, " Gbit/s")
+
 func largeTable(r *record) string {
-	t := newSystemsTable(r, "", column{"chorale", "Chorale, one node"}, postgresColumn)
+	t := newSystemsTable(r, "", column{"chorale", "Chorale, one node"}, postgresColumn, largeKafkaColumn)
 	for _, reader := range largeReaders {
-		t.row(reader+": time to read the subtree", largeLabel(reader)+largeTime, lowerWins(seconds))
-		t.row(reader+": CPU time of the client", largeLabel(reader)+largeClientCPU, lowerWins(seconds))
+		columns := t.columns
+		if reader != readerInGo {
+			columns = columns[:2] // the benchmark has no client of Kafka in Python
+		}
+		row := func(title, what string, format func(float64) string) {
+			t.add(reader.title+": "+title, r.cells(reader.label()+what, lowerWins(format), columns...)...)
+		}
+
+		row("time on "+limitedLink, largeLinkTime, seconds)
+		row("time on loopback", largeTime, seconds)
+		row("bytes on the wire per message", largeBytes, byteSize)
+		row("CPU time of the server per message", largeServerCPU, microseconds)
+		row("CPU time of the client per message", largeClientCPU, microseconds)
 	}
 	t.row("messages that each client read and verified", largeMessages, noWinner(count))
-	return t.String()
+	return fmt.Sprintf("%s\n\nKafka has the version %s.", t, r.Setup.Kafka)
 }
 
 func servicesTable(r *record) string {
@@ -430,12 +469,17 @@ func (f figures) summaryRows() (rows []summaryRow) {
 		"crowd", crowdTime, lowerWins(seconds), choraleColumn, partitioned)
 	row("the same [with TLS and a token or password]", "recovery-of-a-crowd", "1",
 		"crowd", withTLS+crowdTime, lowerWins(seconds), choraleColumn, partitioned)
+	for _, l := range []crowdLoad{connectingForOne, connectingForTwenty} {
+		row(l.title()+", and [must connect first], with TLS", "recovery-of-a-crowd", "1",
+			"crowd", l.label+crowdTime, lowerWins(seconds), choraleColumn, partitioned, poolerColumn)
+	}
 
 	indexed := column{"postgres", "PostgreSQL, an index for this query"}
-	row("[one client recovers] a subtree of 4 million small messages, in Go", "one-large-recovery", "1",
-		"large", largeLabel("Go")+largeTime, lowerWins(seconds), choraleColumn, indexed)
-	row("the same [in Python]", "one-large-recovery", "1",
-		"large", largeLabel("Python")+largeTime, lowerWins(seconds), choraleColumn, indexed)
+	row("[one client recovers] a subtree of 4 million JSON messages, in Go, with TLS on "+limitedLink,
+		"one-large-recovery", "1",
+		"large", readerInGo.label()+largeLinkTime, lowerWins(seconds), choraleColumn, indexed, largeKafkaColumn)
+	row("[the server's CPU time] per message of that recovery", "one-large-recovery", "1",
+		"large", readerInGo.label()+largeServerCPU, lowerWins(microseconds), choraleColumn, indexed, largeKafkaColumn)
 	row("[40 services recover] a long history at once, and each can handle 20,000 messages per second: their total rate",
 		"many-large-recoveries", "1",
 		"services", readersOfAll.label()+servicesRate, higherWins(rounded), choraleColumn, indexed)
