@@ -6,6 +6,7 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"strings"
 	"testing"
 
 	"chorale/api"
@@ -58,6 +59,19 @@ func TestCrowdSharesNoAccount(t *testing.T) {
 		}
 		if len(seen) != l.clients*l.accounts || slices.Contains(slices.Collect(maps.Values(seen)), false) {
 			t.Errorf("%s: got %d different accounts, or some that don't exist", l.name, len(seen))
+		}
+	}
+}
+
+func TestOldestChoraleStoresTheCrowdsHistory(t *testing.T) {
+	for systems, allowed := range map[string]bool{
+		"chorale,postgres":               true,
+		"postgres,chorale":               false,
+		"baseline,chorale -baseline old": true,
+		"chorale,baseline -baseline old": false,
+	} {
+		if _, err := parseComparison(strings.Fields("-scenarios crowd -systems " + systems)); (err == nil) != allowed {
+			t.Errorf("%s: got the error %v", systems, err)
 		}
 	}
 }
