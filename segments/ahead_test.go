@@ -141,3 +141,26 @@ func TestReadAheadGrowsWithTheRead(t *testing.T) {
 		t.Errorf("halfway, the reader has requested only %d of its %d bytes", forFirstHalf, d.bytes)
 	}
 }
+
+// TestLargeReaderOpensTheNextRangeLate checks that a reader's first message costs no work for the next range, and that
+// this range is still open in time.
+func TestLargeReaderOpensTheNextRangeLate(t *testing.T) {
+	const segments, filter = 16, "bank/3/**"
+	rng := rand.New(rand.NewPCG(1, 1))
+	name := func() string { return fmt.Sprint("bank/", rng.IntN(4), "/x") }
+	s := incompressibleSegments(t, disk.NewMem(1).Mount(), segments+1, 512, name)
+	s.gatherBytes = 1
+	s.compact(t, 0, segments, nil)
+	s.log.scanner.Window = 32 << 10
+	s.log.scanner.Go = func(work func()) { work() }
+
+	r := s.slowReader(t, filter)
+	r.step(t)
+	must.Equal(t, len(r.ahead.ranges), 0)
+
+	for r.at < s.log.Manifest().Files[0].Last*3/4 {
+		r.step(t)
+	}
+	must.Equal(t, len(r.ahead.ranges), 1)
+	r.finish(t, filter, 0)
+}

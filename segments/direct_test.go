@@ -1,6 +1,7 @@
 package segments
 
 import (
+	"cmp"
 	"fmt"
 	"math/rand/v2"
 	"slices"
@@ -53,6 +54,58 @@ func TestDirectReadNeedsNoMoreDiskReads(t *testing.T) {
 			}
 		}
 	}
+}
+
+// someAccounts returns the filters of n accounts from all over the bank.
+func someAccounts(n int) (list []string) {
+	for i := range n {
+		list = append(list, fmt.Sprint("bank/", i*37%bankAccounts))
+	}
+	return list
+}
+
+// TestDirectReadOfManyAccounts goes beyond one window, and beyond what needs no budget. The disk must still work on
+// all ranges from the start.
+func TestDirectReadOfManyAccounts(t *testing.T) {
+	d := newColdDisk()
+	s := bank(t, d)
+	s.log.scanner.Go = func(work func()) { t.Error("the reader has opened a range in the background"); work() }
+
+	for _, n := range []int{10, 30, 60, 120} {
+		s.log.ClearCache()
+		d.forget()
+		f := filters(t, someAccounts(n)...)
+		r := s.log.NewReader(topic.NewSelection(s.table, f), 0)
+		var seqs []uint64
+		var atFirstMessage int64
+		for scanned := uint64(0); scanned < s.log.End(); {
+			records, p, err := r.Read(nil, 16<<10)
+			must.OK(t, err)
+			seqs, scanned = append(seqs, s.seqs(t, records, p.Count)...), p.Scanned
+			atFirstMessage = cmp.Or(atFirstMessage, d.reads)
+
+			used, _ := s.log.scanner.Budget.Stats()
+			if used == 0 && r.Bytes() > 3*scan.DirectBytes {
+				t.Fatalf("%d accounts take %d bytes outside the budget", n, r.Bytes())
+			}
+		}
+		r.Close()
+
+		must.Equal(t, seqs, s.want(f, 0))
+		must.Equal(t, d.reads, atFirstMessage)
+		must.Equal(t, r.large, false)
+	}
+}
+
+// TestDirectReadTakesFewerRanges gives a reader more ranges than one direct read may have.
+func TestDirectReadTakesFewerRanges(t *testing.T) {
+	rng := rand.New(rand.NewPCG(1, 1))
+	s := incompressibleSegments(t, disk.NewMem(1).Mount(), 40, 50, func() string { return fmt.Sprint("a/", rng.IntN(5)) })
+	s.log.scanner.Direct = 4 << 10
+
+	r := s.slowReader(t, "a/1")
+	r.finish(t, "a/1", 0)
+	must.Equal(t, r.large, false)
 }
 
 // TestLargeReaderIsNotDirect checks that a reader which wants too much gets all its messages, and pays only for its

@@ -100,6 +100,25 @@ func TestLatestSkipsHistory(t *testing.T) {
 	}
 }
 
+// TestValuesShareAFrame reads the values of different ranges, and passes the rest of the stream, with one call.
+func TestValuesShareAFrame(t *testing.T) {
+	w := newWorld(t, 16<<10, 1)
+	for _, names := range [][]string{{"a", "b"}, {"b"}, slices.Repeat([]string{"busy"}, 2000)} {
+		w.publish(names, func() int { return 0 })
+		w.build()
+		w.install()
+	}
+	s := w.subscribeLatest(must.Get(topic.ParseFilters("a", "b")), 0, w.history.End())
+	defer s.Close()
+	for s.FindingValues() {
+		must.OK(t, w.next(t.Context(), s, 1<<20))
+	}
+
+	_, p, err := s.Next(t.Context(), nil, 1<<20)
+	must.OK(t, err)
+	must.Equal(t, p, message.Progress{Count: 2, Scanned: w.history.End()})
+}
+
 // TestSearchForValuesYields resumes at an old state, so that the search for the values must read files.
 func TestSearchForValuesYields(t *testing.T) {
 	w := newWorld(t, 16<<10, 1)

@@ -4,6 +4,8 @@ import (
 	"slices"
 	"testing"
 
+	"chorale/internal/must"
+
 	"pgregory.net/rapid"
 )
 
@@ -60,4 +62,18 @@ func TestValueSet(t *testing.T) {
 			pos = max(from+(to-from+1)/2, to-min(to, 3)) // a reader can stop within an interval
 		}
 	})
+}
+
+// TestTopicsOfValues checks that a range is searched only for the topics whose values it has.
+func TestTopicsOfValues(t *testing.T) {
+	names, seqs := []string{"a", "b", "c", "not/*a/filter"}, []uint64{10, 20, 21, 40}
+	s := newValueSet(0, 50, nil, len(seqs), 4, func(id uint32) uint64 { return seqs[id] })
+	s.nameOf = func(id uint32) string { return names[id] }
+	for id, seq := range seqs {
+		s.add(uint32(id), seq)
+	}
+
+	must.Equal(t, s.Topics(10, 20).Canonical(), []string{"a", "b"})
+	must.Equal(t, s.Topics(21, 39).Canonical(), []string{"c"})
+	must.Equal(t, s.Topics(21, 40) == nil, true)
 }

@@ -88,6 +88,33 @@ func TestSharedBlock(t *testing.T) {
 	}
 }
 
+// TestSummariesOfPages reads a subtree that fills several pages of the topic index, from different positions. Later
+// readers must find the summaries that the first has made.
+func TestSummariesOfPages(t *testing.T) {
+	f := newFixture(t)
+	for range 2 {
+		for i := range 6000 {
+			f.publish(0, fmt.Sprintf("a/%d/%04d", min(i/500, 2), i))
+		}
+	}
+	f.publish(0, "b")
+	r := f.write()
+
+	for i, pos := range []uint64{11_000, 0, 5000} {
+		q := f.query("a/2/**")
+		c := must.Get(f.Open(q, r, pos, AheadBytes))
+		p := c.parts[0]
+		must.Equal(t, f.drain(c), f.matching(q, pos))
+
+		page := p.dir.TopicPages[len(p.dir.TopicPages)-2]
+		f.Cache.indexes.remove(p.indexKey(page.Body))
+		if i > 0 {
+			f.drain(f.open(q, r))
+			must.Equal(t, f.Cache.indexes.has(p.indexKey(page.Body)), false)
+		}
+	}
+}
+
 // TestReusedID gives the ID of a forgotten topic to a new one. The older file still has the old name in its index.
 func TestReusedID(t *testing.T) {
 	for _, wanted := range topicCounts {

@@ -27,6 +27,8 @@ import (
 
 // TestDirectReadAgainstModel compares small reads with the reader of everything, which always scans, and with a list
 // of the messages. Meanwhile topics expire, are deleted, erased and forgotten, and files are merged or become cold.
+//
+// The seeds scale the limits of a direct read, so that the same reads take one window, several, or scans.
 func TestDirectReadAgainstModel(t *testing.T) {
 	fromFiles := 0
 	for seed := range uint64(9) {
@@ -73,6 +75,7 @@ func newShop(t *testing.T, seed uint64) *shop {
 
 	s.follower = newFollowerOf(t, segments.Options{
 		FS: s.disk.Mount(), Cold: s.cold, Go: func(f func()) { go f() }, CacheBytes: 1 << (14 + seed%3*4),
+		DirectBytes: [...]int{0, 16 << 10, 4 << 10}[seed/3%3],
 	})
 	s.commit(raftfsm.Encode(raftfsm.SetRules{Rules: shopRules}))
 	s.commit(raftfsm.Encode(raftfsm.SetRetention{Retention: raftfsm.Retention{Bytes: 1}}))
@@ -95,6 +98,15 @@ func (s *shop) someFilter() string {
 	return [...]string{
 		s.someTopic(), fmt.Sprintf("shop/%d/**", s.rng.IntN(6)), fmt.Sprintf("shop/*/%d", s.rng.IntN(12)),
 	}[s.rng.IntN(3)]
+}
+
+// someFilters returns a filter with 0, 1, 3, 7 or 15 further topics.
+func (s *shop) someFilters() []string {
+	list := []string{s.someFilter()}
+	for range 1<<s.rng.IntN(5) - 1 {
+		list = append(list, s.someTopic())
+	}
+	return list
 }
 
 func (s *shop) change() {
@@ -270,10 +282,11 @@ func (s *shop) compare() {
 
 	for range 3 {
 		after := s.someSeq() * s.rng.Uint64N(2)
-		small := s.open(Request{Filters: []string{s.someFilter(), s.someTopic()}[:1+s.rng.IntN(2)], After: after})
+		small := s.open(Request{Filters: s.someFilters(), After: after})
 		s.expect(s.readUpTo(small, s.state.End(), 1<<s.rng.IntN(20)), s.want(small, after, s.state.End()))
 		s.compareLoad(s.someTopic())
 	}
+	s.compareLatest()
 
 	if s.slow == nil || s.slow.Position() == s.state.End() {
 		s.slow = s.open(Request{Filters: []string{s.someFilter()}})
@@ -281,6 +294,25 @@ func (s *shop) compare() {
 	after := s.slow.Position()
 	got := s.readUpTo(s.slow, min(after+1, s.state.End()), 3000)
 	s.expect(got, s.want(s.slow, after, s.slow.Position()))
+}
+
+// compareLatest reads the latest values, or resumes a read of earlier ones.
+func (s *shop) compareLatest() {
+	q, at := Request{Filters: s.someFilters(), FromLatest: true}, s.state.End()
+	if resumes := s.rng.IntN(2) == 0; resumes {
+		at = s.someSeq()
+		q = Request{Filters: q.Filters, After: s.rng.Uint64N(at + 1), Latest: at}
+	}
+	sub := s.open(q)
+
+	all, values := s.want(sub, q.After, s.state.End()), map[string]uint64{}
+	for _, m := range all {
+		if m.Seq <= at {
+			values[m.Topic] = m.Seq
+		}
+	}
+	want := slices.DeleteFunc(all, func(m stored) bool { return m.Seq < values[m.Topic] })
+	s.expect(s.readUpTo(sub, s.state.End(), 1<<s.rng.IntN(20)), want)
 }
 
 func (s *shop) expect(got, want []stored) {
