@@ -153,6 +153,7 @@ func TestExplainAgainstReading(t *testing.T) {
 			}
 			l := s.cold(t, fsys)
 			l.scanner.Window = 1 << (8 + rng.IntN(12))
+			l.scanner.Gap = 0 // a plan counts only wanted blocks
 			var looked uint64
 			n := fsys.read(func() { looked, _ = s.readTo(t, l, f, w.after, l.End(), 1+rng.IntN(5000)) })
 

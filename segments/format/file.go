@@ -86,8 +86,8 @@ func (f *File) readInto(r io.ReaderAt, b []byte, off int64) error {
 	return nil
 }
 
-// ReadParts reads neighbouring parts into buf with one read, and verifies their checksums. buf must have their total
-// size.
+// ReadParts reads ascending parts into buf with one read, and verifies their checksums. buf must reach from the start
+// of the first to the end of the last. Unless r is a PartReader, there may be gaps between them, which aren't verified.
 func (f *File) ReadParts(r io.ReaderAt, parts []Part, buf []byte) error {
 	if r, ok := r.(PartReader); ok {
 		return r.ReadParts(parts, buf)
@@ -96,7 +96,12 @@ func (f *File) ReadParts(r io.ReaderAt, parts []Part, buf []byte) error {
 	if err := f.readInto(r, buf, parts[0].Off); err != nil {
 		return err
 	}
-	return f.CheckParts(parts, buf)
+	for i, p := range parts {
+		if err := f.CheckParts(parts[i:i+1], buf[p.Off-parts[0].Off:]); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // CheckParts verifies the checksums of neighbouring parts, given their bytes.

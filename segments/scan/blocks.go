@@ -272,8 +272,12 @@ func (d *decoder) records(pieces []piece, buf []byte, patient bool) ([]byte, err
 	return append(buf, b.records...), err
 }
 
+// GapBytes is how many unwanted bytes cost less to copy than another system call. The blocks of one slice aren't
+// neighbours, because those of the other slices lie between them. Query.BytesRead doesn't count gaps.
+const GapBytes = 8 << 10
+
 // block returns the stored bytes of pieces[0]. If they aren't buffered yet, it reads them together with the
-// neighbouring blocks that follow. The read stops at the first block that is decoded or cached.
+// nearby blocks that follow. The read stops at the first block that is decoded or cached.
 func (d *decoder) block(pieces []piece) ([]byte, error) {
 	e := pieces[0].extent
 	if e.part.file.Remote != nil {
@@ -288,12 +292,14 @@ func (d *decoder) block(pieces []piece) ([]byte, error) {
 
 		parts, size := append(d.parts[:0], e.Part()), int64(e.Stored)
 		for _, s := range pieces[1:] {
-			adjacent := s.part == e.part && s.Off == e.Off+size
-			if !adjacent || size+int64(s.Stored) > format.MaxRead || s.done || d.scan.cached(s.extent) {
+			gap := s.Off - e.Off - size
+			near := s.part == e.part && (gap == 0 || (gap > 0 && gap <= d.scan.Gap && !d.scan.q.Impatient))
+			if !near || size+gap+int64(s.Stored) > format.MaxRead || s.done || d.scan.cached(s.extent) {
 				break
 			}
 			parts = append(parts, s.Part())
-			size += int64(s.Stored)
+			size += gap + int64(s.Stored)
+			d.read -= gap
 		}
 
 		*d.stored = slices.Grow((*d.stored)[:0], int(size))[:size]

@@ -64,7 +64,8 @@ func (c *Scan) downloadWindow(discarded <-chan struct{}) error {
 	}
 
 	c.request(blocks)
-	blocks = slices.SortedFunc(slices.Values(blocks), inFileOrder)
+	blocks = slices.Clone(blocks)
+	sortBlocks(blocks, inFileOrder)
 	if err := c.keepAhead(); err != nil {
 		return err
 	}

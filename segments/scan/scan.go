@@ -51,7 +51,7 @@ type Scan struct {
 	allPages []pageRef // pages of the block index with wanted blocks, sorted by first seq
 	pages    []pageRef // those that are still to be read
 	blocks   []extent  // wanted blocks from the other pages, still to be loaded; sorted by first seq
-	ahead    int       // decoded size of the blocks that Open has looked up
+	ahead    int       // see Ahead
 	// In the object store, the pages that begin before this relative seq have been requested.
 	pagesRequested uint32
 
@@ -111,8 +111,9 @@ const (
 	unlimited = math.MaxInt
 )
 
-// Open starts a scan that begins after seq pos, and looks up its first blocks, up to aheadBytes decoded bytes. The
-// caller must close the scan. If Open returns files.ErrDropped, the caller must retry with the range's current files.
+// Open starts a scan that begins after seq pos. In a short or remote range, it also looks up the first blocks, up to
+// aheadBytes decoded bytes. The caller must close the scan. If Open returns files.ErrDropped, the caller must retry
+// with the range's current files.
 func (s *Scanner) Open(q *Query, r Range, pos uint64, aheadBytes int) (*Scan, error) {
 	c, err := s.refFiles(q, r, pos)
 	if err != nil {
@@ -120,7 +121,10 @@ func (s *Scanner) Open(q *Query, r Range, pos uint64, aheadBytes int) (*Scan, er
 	}
 	defer c.closeHandles()
 
-	if err = c.searchAll(); err == nil && aheadBytes > 0 {
+	err = c.searchAll()
+	if isLong := c.wantedBytes > int64(aheadBytes); isLong && !c.remote {
+		c.ahead = aheadBytes // its first message shouldn't wait for blocks that it needs much later
+	} else if err == nil && aheadBytes > 0 {
 		_, c.ahead, err = c.next(aheadBytes, idleBlocks)
 	}
 	if err != nil {
@@ -231,7 +235,7 @@ func (c *Scan) End() uint64 { return c.end }
 // Done reports whether the window is the last one.
 func (c *Scan) Done() bool { return c.end >= c.last }
 
-// Ahead returns the decoded size of the blocks that Open has looked up.
+// Ahead returns the decoded size of the wanted blocks, up to about the aheadBytes of Open.
 func (c *Scan) Ahead() int { return c.ahead }
 
 // start returns the seq at which the next window begins, relative to the start of the range.
@@ -324,7 +328,7 @@ func (c *Scan) readPages(n, numSorted int) error {
 		}
 	}
 
-	slices.SortFunc(c.blocks[numSorted:], func(a, b extent) int { return cmp.Compare(a.First, b.First) })
+	sortBlocks(c.blocks[numSorted:], byFirst)
 	return nil
 }
 

@@ -21,7 +21,8 @@ type Scanner struct {
 	Budget *Budget
 	Window int // bytes to load at a time; more if blocks overlap
 	Order  Order
-	Direct int // bytes of messages up to which a direct read joins ranges in a window; at most DirectBytes
+	Direct int   // bytes of messages up to which a direct read joins ranges in a window; at most DirectBytes
+	Gap    int64 // unwanted bytes between two blocks that a scan reads along with them; see GapBytes
 	// Downloads limits the compressed blocks that scans have fetched for their next windows; see download.go.
 	Downloads *Budget
 
@@ -67,7 +68,7 @@ func NewCache(limit int64) *Cache {
 	return &Cache{newCache[indexKey, any](limit), newCache[key, cachedBlock](limit), asked}
 }
 
-// isHot notes that a small reader needs a block that isn't cached, and reports whether one has needed it shortly before.
+// isHot notes that a small reader needs a block that isn't cached, and reports whether one needed it shortly before.
 //
 // Only such blocks are worth their memory. The clients of a crowd each need other blocks, and so do loads from a
 // history that is far larger than the cache. This is the doorkeeper of TinyLFU (Einziger, Friedman and Manes, "TinyLFU:

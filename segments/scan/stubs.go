@@ -27,7 +27,7 @@ type stubbed struct {
 func (c *Scan) mayStub(e extent) bool {
 	last := c.first + uint64(e.Last)
 	isAfterEnd := c.end < c.q.End && c.q.End < last
-	return c.start() <= e.First && e.Last <= c.loading.end && !isAfterEnd && e.Stored <= e.Bytes/4*3
+	return c.start() <= e.First && e.Last <= c.loading.end && !isAfterEnd && e.Stored <= e.Bytes/4*3 && !c.picks(e)
 }
 
 // offerStubs lets the new window have stubs, if that is worth a large response, and the reader has room for one.

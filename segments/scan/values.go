@@ -170,7 +170,7 @@ func (x *valueSearch) readHeads() error {
 	if err := c.openHandle(x.part); err != nil {
 		return err
 	}
-	slices.SortFunc(x.toRead, inFileOrder)
+	sortBlocks(x.toRead, inFileOrder)
 	byteRanges := make([]format.Part, len(x.toRead))
 	for i, e := range x.toRead {
 		byteRanges[i] = e.Part()
