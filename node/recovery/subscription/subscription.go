@@ -124,7 +124,7 @@ func (s *Subscription) Next(ctx context.Context, dst []byte, limit int) (_ []byt
 	if behind || s.position < p.Scanned {
 		all := dst
 		dst, p.Count = cutAfter(all, start, s.position)
-		if !s.ended() {
+		if !s.ended() && len(all) > len(dst) {
 			s.ahead = append(s.ahead, all[len(dst):]...)
 			s.aheadBlocks = p.Blocks
 		}
