@@ -24,8 +24,9 @@ import (
 const friend = "https://friend.example"
 
 // newNode starts a cluster of one node in memory.
-func newNode(t testing.TB) *service.Service {
-	n := servicetest.Solo(t, true)
+func newNode(t testing.TB) *service.Service { return serviceOf(servicetest.Solo(t, true)) }
+
+func serviceOf(n *servicetest.Node) *service.Service {
 	return service.New(service.Options{
 		Replica: n.Replica, Log: hclog.NewNullLogger(), ElectionTimeout: time.Second, Plaintext: true,
 		Members: func() []*api.MemberStatus { return []*api.MemberStatus{{NodeId: "solo"}} },
