@@ -38,10 +38,11 @@ const (
 
 // packageTests has the tests that find the bugs that the simulation can't, by the name of the patch. The simulation
 // doesn't damage the Raft log, and all its nodes run one version. A hundred histories can also miss a log file that a
-// purge has left, a read that begins while an outdated answer of the leader is on its way, or a partition that appears
-// while a reader of the tip uses the partitions' indexes.
+// purge has left, a read that begins while an outdated answer of the leader is on its way, a partition that appears
+// while a reader of the tip uses the partitions' indexes, or damage in a block that is about to be passed on.
 var packageTests = map[string]struct{ pkg, test string }{
 	"damage-taken-for-torn-write": {"node/consensus/raftlog/wal", "^TestDamage$"},
+	"damaged-block-passed-on":     {"node/web", "^TestDamagedBlockIsNeverServed$"},
 	"erasure-keeps-old-log":       {"node/consensus/raftlog/wal", "^TestRotateLetsEntriesLeaveTheDisk$"},
 	"new-topic-missed":            {"tip", "^TestModel$"},
 	"outcomes-without-shares":     {"raftfsm", "^TestNeighbourKeepsOutcomes$"},

@@ -91,12 +91,14 @@ type cluster struct {
 	fetchDelay atomic.Int64 // the extra time that a node needs to fetch a file, in ns
 	damaged    sync.Map     // names of the data files that were damaged on one machine
 	boots      atomic.Int64 // counts the starts of processes
+	withBlocks atomic.Int64 // counts the packed batches with blocks during the storm
 
 	transferDrill atomic.Pointer[transferDrill] // nil unless one waits for its step
 
 	// mu guards these.
 	reached uint64            // the highest seq that any node has ever reached
 	known   map[string]uint64 // by topic: the newest seq that was reported to a publisher
+	packed  []packedBatch     // all that have reached a client
 }
 
 // machine is a simulated computer. Its disk keeps its contents when the node's process ends.

@@ -54,7 +54,7 @@ func (s *interrupted) RecvMsg(m any) error {
 		// The values lie at or before s.latest. Break after about one in eight of their frames, so that the reader still
 		// makes progress.
 		s.latest = max(s.latest, f.Opened.GetLatestSeq())
-		s.broken = f.Records != nil && f.ScannedSeq < s.latest && f.ScannedSeq%8 == 0
+		s.broken = f.HasMessages() && f.ScannedSeq < s.latest && f.ScannedSeq%8 == 0
 	}
 	return err
 }

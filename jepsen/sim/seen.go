@@ -62,6 +62,10 @@ var events = []string{
 	"a disk filled up", "a subtree was trimmed by bytes inside a run",
 	"unequal disks filled up while a follower lagged",
 	"a leader failed while it sent a snapshot", "a leader failed while it sent a data file",
+	"a reader got whole blocks", "a reader got a batch that was compressed for it",
+	"a stream broke within a packed batch", "a reader resumed within a packed batch",
+	"a packed batch left out deleted messages", "a packed batch left out erased messages",
+	"a packed batch left out expired messages",
 }
 
 // saw records an event.

@@ -139,6 +139,7 @@ func Run(o Options) Report {
 		mirror.target.noteStream(target.Stream)
 		c.lookAtLog(truth)
 		c.lookAtWork(r.History, r.Stream)
+		c.checkPacked(r.Stream)
 		c.report(truth.Clocks.Compare(c.plan.clocks != anyClock), truth.Compare(r.History, oldest),
 			truth.CompareTopics(views), check.All(r.History, r.Stream), check.Mirror(mirror.Mirror, r.Stream, target.Stream))
 		r.FeaturePairs = check.Met(check.Run{History: r.History, Stream: r.Stream}, restored, mirror.Mirror, target.Stream)

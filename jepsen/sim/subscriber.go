@@ -52,7 +52,8 @@ func (c *cluster) dialFrom(
 	o := client.Options{Nodes: client.GivenOnly, ConnectTimeout: -1}
 	o.OnWait = func(client.Wait) {} // faults cause waits
 	o.CloseTimeout = -1             // closing a client stands for a crash
-	o.DialOptions = append(options, grpc.WithContextDialer(host.Dial))
+	tap := &wiretap{c: c}
+	o.DialOptions = append(options, grpc.WithChainStreamInterceptor(tap.intercept), grpc.WithContextDialer(host.Dial))
 	if len(addresses) == 0 {
 		o.Nodes = client.AllNodes
 		addresses = []string{wire.Address(rng.IntN(len(c.machines))) + apiPort}
@@ -234,12 +235,13 @@ func (s *subscriber) session(ctx context.Context, length time.Duration, untilTip
 	acknowledged, shared, boots := s.c.acknowledged(), s.c.shared(), s.c.boots.Load()
 
 	o := client.SubscribeOptions{
-		Filters: s.filters, From: s.from, AllowStale: s.stale, BatchBytes: pick(s.rng, 0, 4<<10, 16<<10),
+		Filters: s.filters, From: s.from, AllowStale: s.stale, BatchBytes: pick(s.rng, 0, 0, 4<<10, 16<<10),
 		Where: where(s.search), OnReplaced: func(e client.Gap) { r.Expired = append(r.Expired, record.Expired(e)) },
 	}
 	if s.readsOn {
 		o.BatchBytes = 4 << 10
 	}
+	o.Compress = o.BatchBytes == 0 && s.rng.IntN(4) == 0
 	if untilTip {
 		o.Until = client.AtTip()
 	}
