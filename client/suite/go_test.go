@@ -193,6 +193,7 @@ func (d goDriver) subscribe(o reading, report func(event)) event {
 	if err != nil {
 		return goFailure(err)
 	}
+	goSubscriptions.Store(o.Name, s)
 	defer s.Close()
 	for {
 		m, err := s.Next(d.ctx)

@@ -26,6 +26,8 @@ type library interface {
 	feeder
 	// create appends a message to a topic with the version 0.
 	create(m message) event
+	// catchUp catches up with the subscription that has this reading.Name. Its event has the subscription's seq.
+	catchUp(name string, timeout time.Duration) event
 	// publishAndClose begins to publish copies of a message, and closes at once. It then reports their outcomes.
 	publishAndClose(m message, o closingOptions, report func(event)) event
 	// faults names the ways in which a handler can fail in this language. See consuming.

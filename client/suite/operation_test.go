@@ -30,6 +30,7 @@ func (s *scene) loaded(name string) (payloads []string) {
 // operated is a service whose nodes fail, with the outcomes of its publishes by their payloads.
 type operated struct {
 	serviceScene
+	state    followed // a subscription that catches up
 	mu       sync.Mutex
 	outcomes map[string]string
 }
@@ -121,18 +122,25 @@ func operation(t *testing.T, binary string) {
 	step("start", func(v *operated) {
 		v.awaitState("connected")
 		v.publishBurst("first", burst{Calls: calls}, stored)
+		v.state = v.followTopic(v.driver, "state", reading{})
+		v.state.catchUpWithEachNode(nil)
 	})
 
 	leader := must.Get(cluster.Leader(ctx))
 	must.OK(t, leader.Kill())
-	step("killed leader", func(v *operated) { v.publishBurst("killed", burst{Calls: calls}, stored) })
+	step("killed leader", func(v *operated) {
+		v.state.catchUpWithEachNode(leader)
+		v.publishBurst("killed", burst{Calls: calls}, stored)
+	})
 	must.OK(t, leader.Start())
 	must.OK(t, leader.AwaitReady(ctx, 0))
 
-	thaw := freeze(t, must.Get(cluster.Leader(ctx)))
+	leader = must.Get(cluster.Leader(ctx))
+	thaw := freeze(t, leader)
 	step("frozen leader", func(v *operated) {
 		v.publishBurst("hasty", burst{Calls: calls, Timeout: hasty}, stored, uncertain, unavailable)
 		v.publishBurst("patient", burst{Calls: calls}, stored)
+		v.state.catchUpWithEachNode(leader)
 	})
 	thaw()
 
@@ -140,6 +148,7 @@ func operation(t *testing.T, binary string) {
 		must.OK(t, n.Kill())
 	}
 	step("no majority", func(v *operated) {
+		v.expect(v.state.catchUp(hastyCatchUp), event{Kind: unavailable})
 		v.awaitState("disconnected")
 		v.publishBurst("away", burst{Calls: 3, Timeout: hasty}, uncertain, unavailable)
 	})
@@ -149,6 +158,7 @@ func operation(t *testing.T, binary string) {
 	step("back", func(v *operated) {
 		v.awaitState("connected")
 		v.publishBurst("back", burst{Calls: calls}, stored)
+		v.state.catchUpWithEachNode(nil)
 		v.checkOutcomes()
 	})
 

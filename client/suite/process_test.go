@@ -47,6 +47,7 @@ type processCall struct {
 	Topic, Payload, Header []byte // JSON strings can't hold all invalid topics
 	Unchanged              string
 	Since                  uint64
+	Timeout                time.Duration
 	Publishing             publishing
 	Reading                reading
 	Consuming              consuming

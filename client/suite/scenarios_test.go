@@ -40,6 +40,7 @@ var scenarios = []struct {
 	{name: "conditions", run: conditions},
 	{name: "positions", run: positions},
 	{name: "handled", run: handledPositions, libraries: true, calm: true},
+	{name: "catch-up", run: catchUps, libraries: true, calm: true},
 	{name: "filters", run: manyFilters},
 	{name: "search", run: search},
 	{name: "groups", run: groups},

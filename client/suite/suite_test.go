@@ -93,6 +93,8 @@ type reading struct {
 	WhereErrors             string
 	UntilTip, AllowGaps     bool
 	StopAtDeleted           bool
+	// Name lets library.catchUp find the subscription.
+	Name string
 }
 
 func (o reading) filters() []string { return strings.Split(o.Filter, " OR ") }

@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any, Self
 
 from . import _errors as errors
 from ._batches import Batch
+from ._catchup import Barrier, Wake
 from ._io import Step, Steps, Wait
 from ._subscribe import Event, Source
 from ._types import Delivery, Position
@@ -110,6 +111,7 @@ class Subscription:
         self._steps: Steps[None] | None = steps
         self._report_at = -math.inf  # see Reporter.due_at
         self._pinned: tuple[int, str] | None = None  # the position, until the program has got its table
+        self._barrier = Barrier(source)
         source.cluster.scope.close_with(self)
 
     @property
@@ -141,6 +143,10 @@ class Subscription:
         self._source.scope.close()
         self._steps = None
         self._place.cursor.cut()
+        self._barrier.advance(math.inf)
+
+    def _catch_up(self, timeout: float, wake: Wake) -> Steps[None]:
+        return self._barrier.steps(timeout, lambda: self._place.position()[0], wake)
 
     def _take_ready(self) -> Delivery | None:
         """Return the next message of the current batch, or None if `_peek` has something to do first."""
@@ -155,9 +161,12 @@ class Subscription:
         Raise TimeoutError instead of waiting after the time `until`.
         """
         self._place.handled = self._place.returned()
+        self._barrier.failure = ""
         while not self._source.closed:
             place = self._place
             current = place.event
+            if self._barrier.waiting:
+                self._barrier.advance(place.position()[0])
             if current.live and self._on_live:
                 self._go_live()
                 continue
@@ -175,9 +184,10 @@ class Subscription:
             steps = steps or self._source.follow(current)
             try:
                 step = next(steps, None)
-            except errors.Error:
+            except errors.Error as e:
                 if current.next:  # it recurs after the events that came before it
                     continue
+                self._barrier.failure = str(e)
                 raise
             self._steps = steps
             self._source.cluster.log()

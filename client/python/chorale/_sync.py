@@ -1,9 +1,11 @@
 """The blocking client."""
 
 import math
+import queue
 import threading
 import time
 from collections.abc import Iterable, Iterator
+from contextlib import closing, suppress
 from typing import TYPE_CHECKING, Any, Self, TypeVar, Unpack
 
 from . import _deletion, _entities, _groups, _letters, _publish, _state, _subscribe, _subscription
@@ -14,7 +16,7 @@ from ._consuming import ConsumerOptions
 from ._deletion import DeleteResult, DeletionPreview, ErasureBatch
 from ._entities import Entity
 from ._groups import Group
-from ._io import Step, Steps, run, wait
+from ._io import Step, Steps, Wait, run, wait
 from ._letters import DeadLetter
 from ._publisher import Publisher
 from ._settings import Options, State
@@ -42,7 +44,7 @@ T = TypeVar("T")
 class Subscription(_subscription.Subscription):
     """Iterates over exactly the matching messages, in order, whichever nodes serve them.
 
-    Only one thread may iterate. Another one may read `position`, or call `close`. After an exception,
+    Only one thread may iterate. Others may read `position`, or call `catch_up` or `close`. After an exception,
     also one from a signal handler, the iteration continues with the next message.
     """
 
@@ -76,6 +78,25 @@ class Subscription(_subscription.Subscription):
             while batch := self.next_batch():
                 builder.add(batch)
             return builder.table()
+
+    def catch_up(self, timeout: float) -> None:
+        """Return when the program has handled every matching message that was acknowledged before the call.
+
+        It is the read barrier of a service that keeps its state in memory, and its readiness check. A message counts
+        as handled once the loop asks for the next one, so another thread must be iterating. Many may call it at once.
+
+        It waits through failovers, and never succeeds without a leader, even with `allow_stale`. Raise
+        UnavailableError after `timeout` seconds, ClosedError if the subscription is closed or has failed,
+        InvalidError if it has an end, and DeniedError with a user token.
+        """
+        woken: queue.SimpleQueue[None] = queue.SimpleQueue()  # unlike an Event, a signal handler may use it
+        with closing(self._catch_up(timeout, lambda: woken.put(None))) as steps:
+            for step in steps:
+                if isinstance(step, Wait) and step.socket is None:
+                    with suppress(queue.Empty):
+                        woken.get(timeout=step.seconds(math.inf))
+                else:
+                    wait(step)
 
     def __next__(self) -> Delivery:
         if (message := self._take_ready() or self.next()) is None:

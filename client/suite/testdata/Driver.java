@@ -82,6 +82,7 @@ final class Driver {
     private final Client client;
     private final Map<String, Publisher> publishers = new ConcurrentHashMap<>();
     private final Map<String, GroupConsumer> consumers = new ConcurrentHashMap<>();
+    private final Map<String, Subscription> subscriptions = new ConcurrentHashMap<>();
     private final List<String> changes = new CopyOnWriteArrayList<>();
     private volatile boolean databaseIsAway;
     private volatile boolean blocked;
@@ -167,6 +168,7 @@ final class Driver {
                 case "open_feed" -> Map.of("Kind", "end", "Seq", publisherOf(call).open());
                 case "send" -> send(call);
                 case "subscribe" -> subscribe(call);
+                case "catch_up" -> catchUp(call);
                 case "consume" -> consume(call);
                 case "create" -> create(call);
                 case "close" -> publishAndClose(call);
@@ -269,6 +271,7 @@ final class Driver {
 
         Map<String, Object> last = new HashMap<>(Map.of("Kind", "end"));
         Subscription subscription = client.subscribe(options);
+        subscriptions.put(o.text("Name"), subscription);
         try (subscription) {
             for (Event event : subscription) {
                 boolean reported = event instanceof Gap && o.flag("AllowGaps");
@@ -291,6 +294,12 @@ final class Driver {
         }
         last.put("Position", subscription.position());
         return last;
+    }
+
+    private Map<String, Object> catchUp(Json call) {
+        Subscription subscription = subscriptions.get(call.object("Reading").text("Name"));
+        subscription.catchUp(Duration.ofNanos(call.number("Timeout")));
+        return Map.of("Kind", "end", "Seq", subscription.seq());
     }
 
     private Map<String, Object> consume(Json call) {

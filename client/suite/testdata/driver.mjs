@@ -27,6 +27,7 @@ const kinds = {
 
 const drivers = new Map();
 const publishers = new Map();
+const subscriptions = new Map();
 
 // JSON.stringify can't write a bigint, and seqs are large after a restore.
 function emit({Seq = 0n, ...fields}) {
@@ -124,6 +125,7 @@ async function subscribe(d, {Topic, Reading}, report) {
     onDeleted: (deletion) => handle(deletion, {Kind: "deleted", Topic: deletion.filter, Seq: deletion.seq}),
     stopAtDeleted: Reading.StopAtDeleted,
   });
+  subscriptions.set(Reading.Name, subscription);
 
   try {
     for await (const message of subscription) {
@@ -134,6 +136,12 @@ async function subscribe(d, {Topic, Reading}, report) {
   } catch (error) {
     return {...failure(error), Position: subscription.position};
   }
+}
+
+async function catchUp(_, {Reading, Timeout}) {
+  const subscription = subscriptions.get(Reading.Name);
+  await subscription.catchUp({timeoutMs: Timeout / 1e6});
+  return {Kind: "end", Seq: subscription.seq};
 }
 
 function raise(value) {
@@ -247,7 +255,7 @@ async function latest(d, call) {
 async function serve(line) {
   const call = JSON.parse(line);
   const calls = {publish, send, subscribe, consume, latest, create, close, faults, control, inspect};
-  const run = {...calls, dial: connect, open_feed: openFeed, publish_many: burst}[call.Name];
+  const run = {...calls, dial: connect, open_feed: openFeed, publish_many: burst, catch_up: catchUp}[call.Name];
   const report = (event) => emit({ID: call.ID, More: true, ...event});
   const last = await run(drivers.get(call.Client), call, report).catch(failure);
   emit({ID: call.ID, ...last});

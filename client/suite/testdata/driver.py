@@ -35,7 +35,7 @@ KINDS = {
 
 use_asyncio = sys.argv[1] == "asyncio"
 connect = chorale.aio.dial if use_asyncio else chorale.dial
-drivers, publishers, output = {}, {}, threading.Lock()
+drivers, publishers, subscriptions, output = {}, {}, {}, threading.Lock()
 
 
 def emit(**fields):
@@ -182,6 +182,7 @@ async def subscribe(d, call):
             stop_at_deleted=o["StopAtDeleted"],
         )
     )
+    subscriptions[o["Name"]] = subscription
     last = {"Kind": "end"}
     try:
         while m := await done(subscription.next()):
@@ -191,6 +192,12 @@ async def subscribe(d, call):
     except chorale.Error as e:
         last = failure(e)
     return last | {"Position": str(subscription.position)}
+
+
+async def catch_up(_, call):
+    subscription = subscriptions[call["Reading"]["Name"]]
+    await done(subscription.catch_up(call["Timeout"] / 1e9))
+    return {"Kind": "end", "Seq": subscription.position.seq}
 
 
 class Unprintable(Exception):

@@ -1,14 +1,15 @@
 import {type Abortable, onAbort} from "./async.js";
+import {Barrier} from "./barrier.js";
 import type {Batch} from "./batch.js";
 import {checkFields, checkFiltersSize} from "./check.js";
 import type {Cluster} from "./cluster.js";
-import {ClosedError} from "./errors.js";
+import {ClosedError, InvalidError} from "./errors.js";
 import type {Deletion, Delivery, Filters} from "./message.js";
 import {Reader, type Start, type Step} from "./reader.js";
 import {Reporter} from "./reporter.js";
 import {callOptionNames} from "./timeout.js";
 import type {Gap} from "./values.js";
-import type {Json} from "./wire.js";
+import {describe, type Json} from "./wire.js";
 
 /** The iteration calls the callbacks in order with the messages, and awaits them. If one throws, so does the loop. */
 export interface SubscribeOptions extends Abortable {
@@ -67,6 +68,16 @@ export interface Subscription extends AsyncIterable<Delivery> {
   readonly position: string;
   /** The seq of `position`. Use it as `since` in the condition `unchanged`, or inside the loop the message's seq. */
   readonly seq: bigint;
+  /**
+   * Resolves when you have handled every matching message that was acknowledged before the call. It is the read barrier
+   * of a service that keeps its state in memory, and its readiness check. A message counts as handled once the loop
+   * asks for the next one, so the loop must be running, and must not await this call. Calls can be concurrent.
+   *
+   * It waits through failovers, and never succeeds without a leader. It rejects with UnavailableError after
+   * `timeoutMs`, ClosedError if the subscription is closed or has failed, InvalidError with `until`, and DeniedError
+   * with a user token.
+   */
+  catchUp(options: Abortable & {timeoutMs: number}): Promise<void>;
   /** Closes the connection. The loop ends without an error, as it does if the client is closed. */
   close(): void;
   [Symbol.asyncIterator](): AsyncIterator<Delivery, void>;
@@ -82,6 +93,7 @@ export class ResumingSubscription implements Subscription, Usable {
   readonly #closing = new AbortController();
   readonly #stopListening: () => void;
   readonly #steps: AsyncGenerator<Step[], void>;
+  readonly #barrier: Barrier;
 
   // `open` sets these.
   #messages!: AsyncGenerator<Delivery, void>;
@@ -96,6 +108,7 @@ export class ResumingSubscription implements Subscription, Usable {
   constructor(private readonly cluster: Cluster, filters: Filters, private readonly options: SubscribeOptions) {
     checkFields(options, optionNames);
     checkFiltersSize([filters].flat());
+    this.#barrier = new Barrier(cluster);
     const query = {
       filter: filters,
       until: options.until,
@@ -122,7 +135,8 @@ export class ResumingSubscription implements Subscription, Usable {
     const stopListening = onAbort([signal], (reason) => this.#closing.abort(reason));
     try {
       const steps = (await this.#steps.next()).value as Step[];
-      this.#current = steps[0];
+      this.#moveTo(steps[0]);
+      this.#barrier.stream = {node: this.#node, id: steps[0].opened?.subscription_id};
       this.#messages = this.#deliver(steps);
       return this;
     } catch (error) {
@@ -141,8 +155,16 @@ export class ResumingSubscription implements Subscription, Usable {
     return this.#current.seq;
   }
 
+  async catchUp(options: Abortable): Promise<void> {
+    if (this.options.until !== undefined) {
+      throw new InvalidError("a subscription with until can't catch up: read it to its end");
+    }
+    return this.#barrier.wait(options);
+  }
+
   close(): void {
     this.#stopListening();
+    this.#barrier.end("the subscription is closed");
     this.#closing.abort(new ClosedError("the subscription is closed"));
     this.#reporter?.stop();
     void this.#steps.return();
@@ -182,11 +204,17 @@ export class ResumingSubscription implements Subscription, Usable {
 
   /** Moves the position past the last message. That waits for the next call, because a timer may save the position. */
   #finishMessage(): void {
-    this.#current = this.#inHand;
+    this.#moveTo(this.#inHand);
     this.#reporter?.handled(this.#inHand.seq);
   }
 
-  #startReports(opened: Json): void {
+  #moveTo(place: Place): void {
+    this.#current = place;
+    this.#barrier.advance(place.seq);
+  }
+
+  #followStream(opened: Json): void {
+    this.#barrier.stream = {node: this.#node, id: opened.subscription_id};
     this.#reporter?.stop();
     this.#reporter = opened.subscription_id ? new Reporter(this.cluster, this.#node, opened) : undefined;
   }
@@ -201,7 +229,7 @@ export class ResumingSubscription implements Subscription, Usable {
       for (; steps; steps = (await this.#steps.next()).value) {
         for (const step of steps) {
           signal.throwIfAborted();
-          if (step.opened) this.#startReports(step.opened);
+          if (step.opened) this.#followStream(step.opened);
           if (step.warning) await onWarning(step.warning);
           for (const gap of step.gaps) await (gap.cause === "replaced" ? onReplaced : onExpired)?.(gap);
           for (const deletion of step.deletions) await onDeleted?.(deletion);
@@ -213,7 +241,7 @@ export class ResumingSubscription implements Subscription, Usable {
             this.#finishMessage();
           }
 
-          this.#current = {seq: step.seq, position: step.position};
+          this.#moveTo({seq: step.seq, position: step.position});
           if (step.live) {
             await onLive?.();
             onLive = undefined;
@@ -223,7 +251,9 @@ export class ResumingSubscription implements Subscription, Usable {
       signal.throwIfAborted();
     } catch (error) {
       const wasClosed = signal.aborted && error instanceof ClosedError;
-      if (!wasClosed) throw error;
+      if (wasClosed) return;
+      this.#barrier.end(`the subscription has failed: ${describe(error)}`, {cause: error});
+      throw error;
     } finally {
       this.close();
     }

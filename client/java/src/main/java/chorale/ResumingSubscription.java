@@ -58,6 +58,7 @@ final class ResumingSubscription implements Subscription {
     private Long waitingSince; // null unless it waits for a node or a quota
     private long throttledUntil = System.nanoTime();
     private Reporter reporter; // of the newest stream, or null
+    private final Barrier barrier;
 
     /** The caller continues with {@link #open} or {@link #resume}. */
     ResumingSubscription(Cluster cluster, Scope parent, SubscribeOptions options) {
@@ -72,6 +73,7 @@ final class ResumingSubscription implements Subscription {
         ranking = hasEnd ? cluster.nodes.shared : cluster.nodes.newRanking();
         untilTip = "tip".equals(options.until);
         wantsLive = options.reportLive;
+        barrier = new Barrier(cluster, scope, ranking, this::seq);
     }
 
     /** Connects now, so that a start such as the tip means the moment of this call. */
@@ -79,7 +81,7 @@ final class ResumingSubscription implements Subscription {
         try {
             stream = cluster.call(request(withShortPosition(start), until, false), scope);
             Json opened = stream.result();
-            reporter = new Reporter(cluster, stream);
+            followStream();
             untilSeq = opened.number("until_seq");
             parameters.put("filter", opened.list("filters", String.class)); // they can come from a position
             return resume(opened.text("position"), opened.number("after_seq"));
@@ -137,6 +139,14 @@ final class ResumingSubscription implements Subscription {
     @Override
     public Event poll(Duration timeout) {
         return peek(System.nanoTime() + Cluster.min(timeout, Cluster.FOREVER).toNanos()) == null ? null : take();
+    }
+
+    @Override
+    public void catchUp(Duration timeout) {
+        if (hasEnd) {
+            throw new InvalidException("a subscription with an end can't catch up: read it to its end");
+        }
+        barrier.await(timeout);
     }
 
     @Override
@@ -205,14 +215,15 @@ final class ResumingSubscription implements Subscription {
         if (reporter != null) {
             reporter.handled(lastMessageSeq); // the program has come back for more
         }
-        handled = returned;
+        barrier.recover();
+        markHandled();
 
         while (!scope.isClosed()) {
             if (!ready.isEmpty() && ready.peek().event() != null) {
                 return ready.peek().event();
             } else if (!ready.isEmpty()) {
                 take();
-                handled = returned; // the step had no event
+                markHandled(); // the step had no event
             } else if (ended) {
                 close();
             } else if (!read(deadline)) {
@@ -224,6 +235,11 @@ final class ResumingSubscription implements Subscription {
             scope.checkOpen();
         }
         return null;
+    }
+
+    private void markHandled() {
+        handled = returned;
+        barrier.advance(returned.seq());
     }
 
     /** Reads one frame, or connects. Returns false at the deadline. */
@@ -250,6 +266,7 @@ final class ResumingSubscription implements Subscription {
             scope.close();
         } catch (RuntimeException e) {
             disconnect();
+            barrier.fail(e);
             throw e;
         }
         return true;
@@ -428,8 +445,13 @@ final class ResumingSubscription implements Subscription {
         if (after != returned.seq()) {
             throw violation("opened", after, returned.seq());
         }
-        reporter = new Reporter(cluster, stream);
+        followStream();
         return true;
+    }
+
+    private void followStream() {
+        reporter = new Reporter(cluster, stream);
+        barrier.stream = stream.result().text("subscription_id");
     }
 
     /** Uses another thread, so that the attempts continue across polls with short timeouts. */

@@ -38,6 +38,19 @@ public interface Subscription extends Iterable<Event>, AutoCloseable {
     /** Like {@link #next}, but also returns null after the timeout. {@link #hasEnded} tells the cases apart. */
     Event poll(Duration timeout);
 
+    /**
+     * Returns when you have handled every matching event that was acknowledged before the call. It is the read barrier
+     * of a service that keeps its state in memory, and its readiness check. An event counts as handled once you ask for
+     * the next one, so another thread must be reading. Many threads may call it at once. It waits through failovers,
+     * and never succeeds without a leader.
+     *
+     * @throws UnavailableException after the timeout
+     * @throws ClosedException if the subscription is closed, or its last read has failed
+     * @throws InvalidException if the subscription has an end
+     * @throws DeniedException with a user token
+     */
+    void catchUp(Duration timeout);
+
     /** Reports whether a read has reached the end, or the subscription is closed. */
     boolean hasEnded();
 
