@@ -42,7 +42,8 @@ export class Barrier {
       });
     } catch (error) {
       if (error instanceof CallTimedOut && seq !== undefined) {
-        error.message = `the program has handled the subscription up to seq ${this.#handled} of ${seq} within ` +
+        error.message =
+          `the program has handled the subscription up to seq ${this.#handled} of ${seq} within ` +
           `${options.timeoutMs} ms: it is behind, or its loop isn't running, or awaits this call`;
       }
       throw error;
@@ -58,7 +59,7 @@ export class Barrier {
 
       const request = {path: "catch-up/" + encodeURIComponent(id), query: {}, signal, endedBy};
       const {lines, error} = await this.cluster.call(request, this.cluster.rankedFirst(node));
-      if (!error) return BigInt(lines[0].seq);
+      if (!error) return BigInt(lines[0].seq as number | bigint);
       if (error.code !== "NO_STREAM") throw error;
       await sleep(retryMs, [signal, ...endedBy]);
     }
