@@ -1004,7 +1004,10 @@ type LoadRequest struct {
 	AllowStale bool `protobuf:"varint,4,opt,name=allow_stale,json=allowStale,proto3" json:"allow_stale,omitempty"`
 	// Return the rest if the oldest of the wanted messages have expired. Without this field, the code is then
 	// OUT_OF_RANGE and the reason is EXPIRED. Messages that keep_last has replaced count only with after_version.
-	AllowGaps     bool `protobuf:"varint,5,opt,name=allow_gaps,json=allowGaps,proto3" json:"allow_gaps,omitempty"`
+	AllowGaps bool `protobuf:"varint,5,opt,name=allow_gaps,json=allowGaps,proto3" json:"allow_gaps,omitempty"`
+	// Ask for LoadResponse.records in place of the messages, which costs the node far less. Older nodes ignore this
+	// field. Experimental.
+	AsRecords     bool `protobuf:"varint,6,opt,name=as_records,json=asRecords,proto3" json:"as_records,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1074,6 +1077,13 @@ func (x *LoadRequest) GetAllowGaps() bool {
 	return false
 }
 
+func (x *LoadRequest) GetAsRecords() bool {
+	if x != nil {
+		return x.AsRecords
+	}
+	return false
+}
+
 type LoadResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Oldest first, and without the field `topic`.
@@ -1087,7 +1097,9 @@ type LoadResponse struct {
 	Stale bool `protobuf:"varint,4,opt,name=stale,proto3" json:"stale,omitempty"`
 	// Retention has removed the oldest of the wanted messages, so these are only the rest. That happens if the topic keeps
 	// only its last messages, or with allow_gaps.
-	Partial       bool `protobuf:"varint,5,opt,name=partial,proto3" json:"partial,omitempty"`
+	Partial bool `protobuf:"varint,5,opt,name=partial,proto3" json:"partial,omitempty"`
+	// With as_records, the messages, encoded as in SubscribeResponse. Experimental.
+	Records       []byte `protobuf:"bytes,6,opt,name=records,proto3" json:"records,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1157,6 +1169,13 @@ func (x *LoadResponse) GetPartial() bool {
 	return false
 }
 
+func (x *LoadResponse) GetRecords() []byte {
+	if x != nil {
+		return x.Records
+	}
+	return nil
+}
+
 // Experimental.
 type LoadManyRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -1212,7 +1231,9 @@ type TopicLoad struct {
 	AllowStale   bool   `protobuf:"varint,3,opt,name=allow_stale,json=allowStale,proto3" json:"allow_stale,omitempty"`
 	AllowGaps    bool   `protobuf:"varint,4,opt,name=allow_gaps,json=allowGaps,proto3" json:"allow_gaps,omitempty"`
 	// Return the last message, as Get does. The fields after_version and allow_gaps then have no effect.
-	OnlyLast      bool `protobuf:"varint,5,opt,name=only_last,json=onlyLast,proto3" json:"only_last,omitempty"`
+	OnlyLast bool `protobuf:"varint,5,opt,name=only_last,json=onlyLast,proto3" json:"only_last,omitempty"`
+	// Accept a first page; see LoadResult.more. Without this field, a topic that may not fit needs its own call.
+	AllowMore     bool `protobuf:"varint,6,opt,name=allow_more,json=allowMore,proto3" json:"allow_more,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1282,6 +1303,13 @@ func (x *TopicLoad) GetOnlyLast() bool {
 	return false
 }
 
+func (x *TopicLoad) GetAllowMore() bool {
+	if x != nil {
+		return x.AllowMore
+	}
+	return false
+}
+
 // Experimental.
 type LoadManyResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -1331,17 +1359,20 @@ func (x *LoadManyResponse) GetResults() []*LoadResult {
 // Experimental.
 type LoadResult struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// All wanted messages, encoded as in SubscribeResponse.
+	// The messages, encoded as in SubscribeResponse.
 	Records []byte `protobuf:"bytes,1,opt,name=records,proto3" json:"records,omitempty"`
 	// See LoadResponse for these fields.
 	Version uint64 `protobuf:"varint,2,opt,name=version,proto3" json:"version,omitempty"`
 	Stale   bool   `protobuf:"varint,3,opt,name=stale,proto3" json:"stale,omitempty"`
 	Partial bool   `protobuf:"varint,4,opt,name=partial,proto3" json:"partial,omitempty"`
-	// The node hasn't made this load, because it would delay the others: it is large, or must wait for a disk or a quota.
+	// The node hasn't made this load, because it would delay the others: it must wait for a disk or a quota, or the
+	// response has no room for it.
 	// Call Load or Get instead.
 	NeedsOwnCall bool `protobuf:"varint,5,opt,name=needs_own_call,json=needsOwnCall,proto3" json:"needs_own_call,omitempty"`
 	// Set if this load has failed. The stream goes on.
-	Error         *LoadError `protobuf:"bytes,6,opt,name=error,proto3" json:"error,omitempty"`
+	Error *LoadError `protobuf:"bytes,6,opt,name=error,proto3" json:"error,omitempty"`
+	// Only with allow_more: the records are a first page. Call Load with after_version for the rest.
+	More          bool `protobuf:"varint,7,opt,name=more,proto3" json:"more,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1416,6 +1447,13 @@ func (x *LoadResult) GetError() *LoadError {
 		return x.Error
 	}
 	return nil
+}
+
+func (x *LoadResult) GetMore() bool {
+	if x != nil {
+		return x.More
+	}
+	return false
 }
 
 // LoadError has the parts of the status that Load or Get would return. Experimental.
@@ -1575,7 +1613,7 @@ const file_chorale_v1_messages_proto_rawDesc = "" +
 	"\x04text\x18\x02 \x01(\bR\x04text\x12\x1f\n" +
 	"\vallow_stale\x18\x03 \x01(\bR\n" +
 	"allowStale\x12\"\n" +
-	"\x02at\x18- \x01(\v2\x12.chorale.v1.MomentR\x02at\"\x9c\x01\n" +
+	"\x02at\x18- \x01(\v2\x12.chorale.v1.MomentR\x02at\"\xbb\x01\n" +
 	"\vLoadRequest\x12\x14\n" +
 	"\x05topic\x18\x01 \x01(\tR\x05topic\x12#\n" +
 	"\rafter_version\x18\x02 \x01(\x04R\fafterVersion\x12\x12\n" +
@@ -1583,15 +1621,18 @@ const file_chorale_v1_messages_proto_rawDesc = "" +
 	"\vallow_stale\x18\x04 \x01(\bR\n" +
 	"allowStale\x12\x1d\n" +
 	"\n" +
-	"allow_gaps\x18\x05 \x01(\bR\tallowGaps\"\x9e\x01\n" +
+	"allow_gaps\x18\x05 \x01(\bR\tallowGaps\x12\x1d\n" +
+	"\n" +
+	"as_records\x18\x06 \x01(\bR\tasRecords\"\xb8\x01\n" +
 	"\fLoadResponse\x120\n" +
 	"\bmessages\x18\x01 \x03(\v2\x14.chorale.v1.DeliveryR\bmessages\x12\x18\n" +
 	"\aversion\x18\x02 \x01(\x04R\aversion\x12\x12\n" +
 	"\x04more\x18\x03 \x01(\bR\x04more\x12\x14\n" +
 	"\x05stale\x18\x04 \x01(\bR\x05stale\x12\x18\n" +
-	"\apartial\x18\x05 \x01(\bR\apartial\">\n" +
+	"\apartial\x18\x05 \x01(\bR\apartial\x12\x18\n" +
+	"\arecords\x18\x06 \x01(\fR\arecords\">\n" +
 	"\x0fLoadManyRequest\x12+\n" +
-	"\x05loads\x18\x01 \x03(\v2\x15.chorale.v1.TopicLoadR\x05loads\"\xa3\x01\n" +
+	"\x05loads\x18\x01 \x03(\v2\x15.chorale.v1.TopicLoadR\x05loads\"\xc2\x01\n" +
 	"\tTopicLoad\x12\x14\n" +
 	"\x05topic\x18\x01 \x01(\tR\x05topic\x12#\n" +
 	"\rafter_version\x18\x02 \x01(\x04R\fafterVersion\x12\x1f\n" +
@@ -1599,9 +1640,11 @@ const file_chorale_v1_messages_proto_rawDesc = "" +
 	"allowStale\x12\x1d\n" +
 	"\n" +
 	"allow_gaps\x18\x04 \x01(\bR\tallowGaps\x12\x1b\n" +
-	"\tonly_last\x18\x05 \x01(\bR\bonlyLast\"D\n" +
+	"\tonly_last\x18\x05 \x01(\bR\bonlyLast\x12\x1d\n" +
+	"\n" +
+	"allow_more\x18\x06 \x01(\bR\tallowMore\"D\n" +
 	"\x10LoadManyResponse\x120\n" +
-	"\aresults\x18\x01 \x03(\v2\x16.chorale.v1.LoadResultR\aresults\"\xc3\x01\n" +
+	"\aresults\x18\x01 \x03(\v2\x16.chorale.v1.LoadResultR\aresults\"\xd7\x01\n" +
 	"\n" +
 	"LoadResult\x12\x18\n" +
 	"\arecords\x18\x01 \x01(\fR\arecords\x12\x18\n" +
@@ -1609,7 +1652,8 @@ const file_chorale_v1_messages_proto_rawDesc = "" +
 	"\x05stale\x18\x03 \x01(\bR\x05stale\x12\x18\n" +
 	"\apartial\x18\x04 \x01(\bR\apartial\x12$\n" +
 	"\x0eneeds_own_call\x18\x05 \x01(\bR\fneedsOwnCall\x12+\n" +
-	"\x05error\x18\x06 \x01(\v2\x15.chorale.v1.LoadErrorR\x05error\"\xcf\x01\n" +
+	"\x05error\x18\x06 \x01(\v2\x15.chorale.v1.LoadErrorR\x05error\x12\x12\n" +
+	"\x04more\x18\a \x01(\bR\x04more\"\xcf\x01\n" +
 	"\tLoadError\x12\x12\n" +
 	"\x04code\x18\x01 \x01(\tR\x04code\x12\x18\n" +
 	"\amessage\x18\x02 \x01(\tR\amessage\x12\x16\n" +

@@ -33,6 +33,7 @@ func (c *Client) loadPage(ctx context.Context, q *api.TopicLoad, mayShare bool) 
 			if p, err = n.loadShared(ctx, q); err != errNeedsOwnCall {
 				return err
 			}
+			mayShare = false // a retry would pay for another attempt, and could put the quota into debt again
 		}
 		p, err = n.loadInOwnCall(ctx, q)
 		return err
@@ -62,14 +63,19 @@ func (n *node) loadShared(ctx context.Context, q *api.TopicLoad) (page, error) {
 		return page{}, result.Error.Err()
 	}
 
-	messages, err := decodeRecords(q.Topic, result.Records)
+	return decodePage(q, result)
+}
+
+// decodePage returns the page of a load that has succeeded.
+func decodePage(q *api.TopicLoad, r *api.LoadResult) (page, error) {
+	messages, err := decodeRecords(q.Topic, r.Records)
 	if err == nil && q.OnlyLast && len(messages) != 1 {
 		err = fmt.Errorf("got %d messages in place of the last one", len(messages))
 	}
 	if err != nil {
 		return page{}, status.Error(codes.DataLoss, fmt.Sprintf("its response is damaged: %v", err))
 	}
-	return page{Entity: Entity{messages, result.Version, result.Stale, result.Partial}}, nil
+	return page{Entity{messages, r.Version, r.Stale, r.Partial}, r.More}, nil
 }
 
 // decodeRecords returns messages that share their memory with the records.
@@ -104,17 +110,18 @@ func (n *node) loadInOwnCall(ctx context.Context, q *api.TopicLoad) (page, error
 	}
 
 	r, err := stub.Load(ctx, &api.LoadRequest{
-		Topic: q.Topic, AfterVersion: q.AfterVersion, AllowGaps: q.AllowGaps, AllowStale: q.AllowStale,
+		Topic: q.Topic, AfterVersion: q.AfterVersion, AllowGaps: q.AllowGaps, AllowStale: q.AllowStale, AsRecords: true,
 	})
 	if err != nil {
 		return page{}, err
 	}
 
-	p := page{Entity{Version: r.Version, Stale: r.Stale, Partial: r.Partial}, r.More}
-	p.Messages = slices.Grow(p.Messages, len(r.Messages))
-	for _, m := range r.Messages {
+	p, err := decodePage(q, &api.LoadResult{
+		Records: r.Records, Version: r.Version, More: r.More, Stale: r.Stale, Partial: r.Partial,
+	})
+	for _, m := range r.Messages { // from a node that doesn't know AsRecords
 		m.Topic = q.Topic
 		p.Messages = append(p.Messages, deliveryOf(m))
 	}
-	return p, nil
+	return p, err
 }

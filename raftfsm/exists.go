@@ -32,6 +32,17 @@ func (f *FSM) LastSeqOf(name string) uint64 {
 	return 0
 }
 
+// PublishedBytesOf returns TopicStats.Bytes for a topic, or 0 if it is unknown. Expired messages count, too.
+func (f *FSM) PublishedBytesOf(name string) uint64 {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+
+	if id, ok := f.topics.Lookup(name); ok {
+		return f.state.statsOf(id).Bytes
+	}
+	return 0
+}
+
 // ExistsSince returns the seq since which a topic has existed without interruption, or 0 if it doesn't exist. Earlier
 // messages belong to a former topic of that name. If that one was deleted, the result can be the seq that follows the
 // deletion.

@@ -104,7 +104,7 @@ type explanation struct {
 	bytes, messages       segments.Amount
 }
 
-// add takes the next part. It settles the part's cost against what prepay has charged, and prepays the following one.
+// add takes the next part. It charges the part's cost, and prepays the following one.
 func (x *explanation) add(p recovery.Part) error {
 	cost := p.IndexBytes
 	if p.Files == 0 { // messages in memory are counted one by one
@@ -139,8 +139,7 @@ func (x *explanation) add(p recovery.Part) error {
 		ColdFiles: uint32(p.Remote), ColdRequests: p.Requests, ColdBytes: p.Fetched, Stores: stores, DiskReads: p.Reads,
 	})
 
-	// searchBytes is the fixed amount that prepay has charged.
-	x.metered.settle(int64(cost), searchBytes)
+	x.metered.Charge(int64(cost))
 	if x.entries >= explainEntries || time.Since(x.sent) >= explainInterval {
 		if err := x.flush(); err != nil {
 			return err
@@ -155,7 +154,7 @@ func (x *explanation) add(p recovery.Part) error {
 // prepay waits for the read quota and a permit, and charges the quota in advance. Call it before doing the work
 // for a part. Otherwise a client could get the work for free by canceling the call during the wait.
 func (x *explanation) prepay() error {
-	if err := cmp.Or(x.metered.node.Life.Err(), x.metered.Take(x.ctx, searchBytes, x.flush)); err != nil {
+	if err := cmp.Or(x.metered.node.Life.Err(), x.metered.Wait(x.ctx, searchBytes, x.flush)); err != nil {
 		return err
 	}
 

@@ -14,13 +14,23 @@ import (
 	"chorale/node/replica"
 )
 
-// This file has the reads that give a single answer. Most run a subscription, and keep only what they need of it. They
-// can't send keep-alives, so withSingleAnswer makes a quota refuse them instead of delaying them for long.
+// This file has the reads that give a single answer. Most run a subscription, and keep only what they need of it.
+
+// readForAnswer is like Read, forwards and in small batches, for a call that can't send keep-alives.
+func (n *Node) readForAnswer(
+	ctx context.Context, c Client, q *api.SubscribeRequest, take func(*api.ReadResponse) error,
+) error {
+	subscribe := func(ctx context.Context, q *api.SubscribeRequest, send func(*api.Frame) error) error {
+		return n.frames(ctx, c, q, waitsBriefly, send)
+	}
+	r := reader{node: n, client: c, send: decoding(c.Budget(), q.Text, take)}
+	return r.run(ctx, subscribe, q, MinBatchBytes)
+}
 
 // Get returns the last message of a topic, now or at a moment.
 func (n *Node) Get(ctx context.Context, c Client, q *api.GetRequest) (*api.Delivery, error) {
 	if q.At != nil {
-		return n.getAt(withSingleAnswer(ctx), c, q)
+		return n.getAt(ctx, c, q)
 	}
 
 	page, err := n.LoadPage(ctx, c, &api.TopicLoad{Topic: q.Topic, OnlyLast: true, AllowStale: q.AllowStale})
@@ -56,7 +66,7 @@ func (n *Node) getAt(ctx context.Context, c Client, q *api.GetRequest) (*api.Del
 	var opened *api.ReadResponse
 	var value *api.Delivery
 	var gap *api.Expired
-	err := n.read(ctx, c, request, MinBatchBytes, decoding(c.Budget(), q.Text, func(r *api.ReadResponse) error {
+	err := n.readForAnswer(ctx, c, request, func(r *api.ReadResponse) error {
 		if r.Opened != nil {
 			opened = r
 		}
@@ -67,7 +77,7 @@ func (n *Node) getAt(ctx context.Context, c Client, q *api.GetRequest) (*api.Del
 			gap = r.Expired[0]
 		}
 		return nil
-	}))
+	})
 
 	switch {
 	case err != nil:
@@ -103,7 +113,7 @@ func (n *Node) TopicOf(ctx context.Context, c Client, filters []string, seq uint
 	q := &api.SubscribeRequest{
 		Filters: filters, Start: &api.SubscribeRequest_AfterSeq{AfterSeq: seq - 1}, UntilSeq: seq, AllowGaps: true,
 	}
-	err = n.Read(withSingleAnswer(ctx), c, q, func(r *api.ReadResponse) error {
+	err = n.readForAnswer(ctx, c, q, func(r *api.ReadResponse) error {
 		if len(r.Messages) > 0 && r.Messages[0].Seq == seq {
 			name = r.Messages[0].Topic
 		}
@@ -123,7 +133,7 @@ func (n *Node) FindStart(
 	q.ClusterId = n.Cluster() // a group starts exactly where it is told to, like a reader that resumes
 
 	var text string
-	err := n.Read(withSingleAnswer(ctx), c, q, func(r *api.ReadResponse) error {
+	err := n.readForAnswer(ctx, c, q, func(r *api.ReadResponse) error {
 		text = r.Position
 		return ErrEnough
 	})
@@ -175,14 +185,13 @@ func (n *Node) findOldest(ctx context.Context, c Client, filters []string) (veri
 	}
 
 	q := &api.SubscribeRequest{Filters: filters, UntilTip: true, AllowGaps: true}
-	ctx = withSingleAnswer(ctx)
-	err = n.read(ctx, c, q, MinBatchBytes, decoding(c.Budget(), false, func(r *api.ReadResponse) error {
+	err = n.readForAnswer(ctx, c, q, func(r *api.ReadResponse) error {
 		if len(r.Messages) > 0 {
 			p.Seq = r.Messages[0].Seq - 1
 			return ErrEnough
 		}
 		p.Seq = max(p.Seq, r.ScannedSeq)
 		return nil
-	}))
+	})
 	return p, UnlessEnough(err)
 }

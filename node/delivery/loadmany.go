@@ -1,7 +1,6 @@
 package delivery
 
 import (
-	"bytes"
 	"context"
 	"errors"
 	"fmt"
@@ -11,14 +10,13 @@ import (
 )
 
 // This file answers a request with many loads. One goroutine makes them all, so a load that is large or must wait would
-// delay the others. The node hands such a load back, and the client makes a call for it. That call has its own
-// deadline, memory and flow control, and costs little compared with the wait.
+// delay the others. Such a load gets only a first page, or is handed back, and the client makes a call for the rest.
+// That call has its own deadline, memory and flow control.
 
 const (
-	// smallLoadBytes limits the records of a load that shares a response. Once a response has sharedBytes of records, it
-	// takes no further loads.
-	smallLoadBytes = 64 << 10
-	sharedBytes    = 256 << 10
+	// The loads of a request share pageBytes, but each may have sharedPageBytes until they are used up. With smaller
+	// pages, the call for the rest would add more than a fifth to the cost of a load.
+	sharedPageBytes = 256 << 10
 	// uncountedBytes of records are part of the fixed charge for the stream.
 	uncountedBytes = 8 << 10
 )
@@ -35,7 +33,8 @@ func (n *Node) LoadMany(
 			replica.ErrInvalid, len(q.Loads), api.MaxLoads)
 	}
 
-	l := loader{node: n, client: c, loads: int64(len(q.Loads)), impatient: true}
+	l := loader{node: n, client: c, loads: int64(len(q.Loads)), patience: neverWaits}
+	l.limit = max(pageBytes/max(l.loads, 1), sharedPageBytes)
 	results := make([]api.LoadResult, len(q.Loads))
 	out := &api.LoadManyResponse{Results: make([]*api.LoadResult, len(q.Loads))}
 	defer l.close()
@@ -48,7 +47,7 @@ func (n *Node) LoadMany(
 	for i, load := range q.Loads {
 		r := &results[i]
 		out.Results[i] = r
-		if recordBytes >= sharedBytes {
+		if recordBytes >= pageBytes {
 			r.NeedsOwnCall = true
 			continue
 		}
@@ -59,7 +58,8 @@ func (n *Node) LoadMany(
 		case err != nil:
 			r.Error = explain(load, err)
 		default:
-			r.Records, r.Version, r.Stale, r.Partial = page.Records, page.Version, page.Stale, page.Partial
+			r.Records, r.Version, r.More = page.Records, page.Version, page.More
+			r.Stale, r.Partial = page.Stale, page.Partial
 			recordBytes += int64(len(page.Records))
 		}
 
@@ -70,17 +70,4 @@ func (n *Node) LoadMany(
 		}
 	}
 	return out, nil
-}
-
-// readAtOnce gives a page all messages of a topic in (after, last], if they are small and in memory.
-func (l *loader) readAtOnce(name string, after, last uint64, page *Page) (examined int64, err error) {
-	buffer := api.Buffers.Get(smallLoadBytes)
-	defer api.Buffers.Put(buffer)
-
-	records, examined, ok := l.node.Replica.Stream().TryReadTopic((*buffer)[:0], name, after, last, smallLoadBytes)
-	if !ok {
-		return 0, errNeedsOwnCall
-	}
-	page.Records, page.Version = bytes.Clone(records), last
-	return examined, nil
 }

@@ -22,8 +22,8 @@ import (
 // read: the operator's quotas, the permits with which admission control shares the processors, and the memory budget
 // of the client's call. Only one goroutine may use it.
 //
-// The cost of a read is known only afterwards. So the read pays an estimate with Take or BeginLookup, which can wait,
-// and pays the difference with settle, which never waits. Only the final cost counts as the tenant's examined bytes.
+// The quotas have two verbs. A read calls Wait before a step of its work, and Charge after it, because the cost is
+// known only then.
 type MeteredRead struct {
 	node    *Node
 	client  Client
@@ -40,6 +40,9 @@ type MeteredRead struct {
 	uncount   func()      // ends the count as a subscription; nil if no quota applies
 	stopEarly func() bool // keeps the end of the context from calling uncount
 
+	patience patience
+	deposit  int64 // what Wait has paid since the last Charge
+
 	reader *budget.Reader // nil unless the read is for a slot of a member
 	// throttled names the quota that holds the read back, or is "".
 	throttled string
@@ -50,6 +53,19 @@ type MeteredRead struct {
 	// searched has the results of the predicate, for all pages of a backward read.
 	searched where.Results
 }
+
+// patience says how long a read may wait for its quotas.
+type patience int
+
+const (
+	// waitsLong lets the read wait for as long as it takes, provided that it can send keep-alives.
+	waitsLong patience = iota
+	// waitsBriefly is for a call with a single answer. Its client hears nothing until then, so a long wait would look
+	// like an outage. The client is told when to come back instead.
+	waitsBriefly
+	// neverWaits is for a load that would delay the other loads of its request. It fails with errNeedsOwnCall.
+	neverWaits
+)
 
 // Allow begins a read without checking the client's rights, and without counting the read as a subscription.
 func (n *Node) Allow(c Client, filters []string) *MeteredRead {
@@ -126,45 +142,46 @@ func (a *MeteredRead) costs(bytes int64) (costs []quota.Cost) {
 	return costs
 }
 
-// Pay charges a cost that is known in advance. If that needs a long wait, it tells the client to come back instead.
-func (a *MeteredRead) Pay(ctx context.Context, bytes int64) error {
-	if err := a.prepay(ctx, bytes); err != nil {
-		return err
-	}
-	a.usage.Add(monitor.ExaminedBytes, bytes)
-	return nil
-}
-
-// prepay is like Pay, for an estimate.
-func (a *MeteredRead) prepay(ctx context.Context, bytes int64) error {
-	return a.node.Meter.TakeOrRefuse(ctx, a.costs(bytes))
-}
-
-type singleAnswerKey struct{}
-
-// withSingleAnswer marks the reads of a call that can't send keep-alives. They are refused if a quota
-// would delay them for long.
-func withSingleAnswer(ctx context.Context) context.Context {
-	return context.WithValue(ctx, singleAnswerKey{}, true)
-}
-
 // UnnamedQuota is what end users are told in place of the name and the size of a quota.
 const UnnamedQuota = "a quota is used up: slow down, or try again later"
 
-// Take waits for the quotas and charges them a deposit, which settle returns. Without it, all waiting reads of a token
-// would begin at once. Take calls keepAlive early in a wait, so that the client learns the reason, and then after each
-// api.KeepAlive.
-func (a *MeteredRead) Take(ctx context.Context, bytes int64, keepAlive func() error) error {
-	if err := ctx.Err(); err != nil {
-		return err
-	}
-	if len(a.currentLimits()) > 0 && ctx.Value(singleAnswerKey{}) != nil {
-		return a.prepay(ctx, bytes)
+// Wait returns when no quota is in debt, and pays a deposit in bytes, which the next Charge returns. Without it, all
+// waiting reads of a token would begin at once.
+//
+// Wait calls keepAlive early in a wait, so that the client learns the reason, and then after each api.KeepAlive. If
+// keepAlive is nil, it returns a *quota.Throttled instead of waiting for long.
+func (a *MeteredRead) Wait(ctx context.Context, deposit int64, keepAlive func() error) (err error) {
+	switch costs := a.costs(deposit); {
+	case ctx.Err() != nil:
+		return ctx.Err()
+	case a.patience == neverWaits:
+		if a.node.Meter.Take(ctx, 0, costs) != nil {
+			err = errNeedsOwnCall
+		}
+	case a.patience == waitsBriefly || keepAlive == nil:
+		err = a.node.Meter.TakeOrRefuse(ctx, costs)
+	default:
+		err = a.waitLong(ctx, deposit, keepAlive)
 	}
 
+	if err == nil {
+		a.deposit += deposit
+	}
+	return err
+}
+
+// Charge counts the bytes that the read has examined, and pays the quotas what the deposit lacks. That can be a refund.
+// It never waits.
+func (a *MeteredRead) Charge(examined int64) {
+	a.usage.Add(monitor.ExaminedBytes, examined)
+	a.node.Meter.Charge(a.costs(examined - a.deposit))
+	a.deposit = 0
+}
+
+func (a *MeteredRead) waitLong(ctx context.Context, deposit int64, keepAlive func() error) error {
 	a.throttled = ""
 	for timeout := time.Duration(0); ; {
-		err := a.node.Meter.Take(ctx, timeout, a.costs(bytes))
+		err := a.node.Meter.Take(ctx, timeout, a.costs(deposit))
 		if !errors.Is(err, quota.ErrExceeded) {
 			return err
 		}
@@ -190,13 +207,13 @@ func (a *MeteredRead) Tenant() access.ID { return a.node.policy().Tenant(a.token
 // searchBytes is what a search pays in advance, so that the searches of one token take turns.
 const searchBytes = defaultBatchBytes
 
-// BeginLookup begins a read that sends no response before it has finished, such as finding the start of a subscription.
-// It waits only briefly for the quota. Call done after the read.
-func (a *MeteredRead) BeginLookup(ctx context.Context) (done func(examined int64), err error) {
-	if err := a.prepay(ctx, searchBytes); err != nil {
+// BeginLookup waits for the quotas and a permit, for a read that sends no response before it has finished, such as
+// finding the start of a subscription. It returns Charge, for packages that don't know this type.
+func (a *MeteredRead) BeginLookup(ctx context.Context) (charge func(examined int64), err error) {
+	if err := a.Wait(ctx, searchBytes, nil); err != nil {
 		return nil, err
 	}
-	return func(examined int64) { a.settle(examined, searchBytes) }, budget.Await(ctx, a.recovery.Yield)
+	return a.Charge, budget.Await(ctx, a.recovery.Yield)
 }
 
 func (a *MeteredRead) newTask(c admission.Class) *admission.Task {
@@ -214,13 +231,4 @@ func (a *MeteredRead) compute(ctx context.Context) (yield func() error, err erro
 // owner makes a cursor share the processors, and stop as soon as ctx ends.
 func (a *MeteredRead) owner(ctx context.Context) segments.Owner {
 	return segments.Owner{Tenant: uint64(a.Tenant()), Yield: func() error { return a.recovery.Yield(ctx) }}
-}
-
-// Charge charges the quotas without waiting.
-func (a *MeteredRead) Charge(bytes int64) { a.settle(bytes, 0) }
-
-// settle is like Charge, for a read that has paid an estimate. The difference can be a refund.
-func (a *MeteredRead) settle(examined, prepaid int64) {
-	a.usage.Add(monitor.ExaminedBytes, examined)
-	a.node.Meter.Charge(a.costs(examined - prepaid))
 }

@@ -1,12 +1,9 @@
 package delivery
 
-import (
-	"context"
+import "chorale/node/recovery/subscription"
 
-	"chorale/node/recovery/subscription"
-)
-
-// pacer applies the read quotas to a subscription. Call admit before each read, and charge after it.
+// pacer applies the read quotas to a subscription. Before each read, wait for them unless inTurn, and call begin. Call
+// charge after the read.
 //
 // The files are decoded in windows of up to several MiB, and a reader that pauses can lose its window. If a quota
 // paused it after each frame, it could pay for the same window again and again. So the subscription reads in turns.
@@ -22,7 +19,6 @@ type pacer struct {
 	// A turn first loads its window, which can take several reads. Its deposit stays with the quotas meanwhile.
 	loading bool
 	from    uint64
-	deposit int64
 
 	// It then goes on up to the seq "end", unless that costs more than loading did. So neither a costly search nor a
 	// client that keeps losing its window escapes the quota.
@@ -30,43 +26,37 @@ type pacer struct {
 	credit int64
 }
 
-// admit waits for the quotas, unless the turn continues. See MeteredRead.Take for the deposit and for keepAlive.
-func (p *pacer) admit(ctx context.Context, deposit int64, keepAlive func() error) error {
-	if p.loading || (p.sub.Position() < p.end && p.credit >= 0) {
-		return ctx.Err()
-	}
-	if err := p.metered.Take(ctx, deposit, keepAlive); err != nil {
-		return err
-	}
+// inTurn reports whether the next read continues a turn.
+func (p *pacer) inTurn() bool { return p.loading || (p.sub.Position() < p.end && p.credit >= 0) }
 
-	p.loading = p.sub.InHistory() && !p.sub.FindingValues()
-	p.from, p.deposit = p.sub.Position(), deposit
-	p.end, p.credit = 0, 0
-	return nil
+// begin begins a turn, unless one continues.
+func (p *pacer) begin() {
+	if !p.inTurn() {
+		p.loading = p.sub.InHistory() && !p.sub.FindingValues()
+		p.from, p.end, p.credit = p.sub.Position(), 0, 0
+	}
 }
 
-// charge pays for what the subscription has examined since the last call, and for the work of a search.
+// charge pays for what the subscription has examined, and for the work of a search. A window is paid for when it is
+// loaded.
 func (p *pacer) charge(searched int64) {
+	if stillLoading := p.loading && p.sub.Position() == p.from && searched == 0; stillLoading {
+		return
+	}
+
 	examined := p.sub.BytesExamined()
 	cost := examined - p.charged + searched
 	p.charged = examined
+	p.metered.Charge(cost)
 
-	switch {
-	case !p.loading:
+	if p.loading {
+		p.loading, p.end, p.credit = false, p.sub.Loaded(), cost
+	} else {
 		p.credit -= cost
-	case p.sub.Position() == p.from && searched == 0:
-		p.credit += cost
-		p.metered.Charge(cost)
-		return
-	default:
-		p.loading, p.end = false, p.sub.Loaded()
-		p.credit += cost
 	}
-	p.metered.settle(cost, p.deposit)
-	p.deposit = 0
 }
 
-// close closes the subscription, and returns the deposit of an unfinished turn.
+// close closes the subscription, and pays for an unfinished turn.
 func (p *pacer) close() {
 	p.sub.Close()
 	p.loading = false

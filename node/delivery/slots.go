@@ -130,9 +130,12 @@ func (a *MeteredRead) sharedScan(key readers, slots, batch int) recovery.Sharing
 
 // readAny reads the next part of the stream within the quotas, and reports whether it has a matching message.
 func (p *pacer) readAny(ctx context.Context) (found bool, err error) {
-	if err := p.admit(ctx, 0, ctx.Err); err != nil {
-		return false, err
+	if !p.inTurn() {
+		if err := p.metered.Wait(ctx, 0, ctx.Err); err != nil {
+			return false, err
+		}
 	}
+	p.begin()
 	_, progress, err := p.sub.Next(ctx, nil, MinBatchBytes)
 	p.charge(0)
 	return progress.Count > 0, err

@@ -127,31 +127,34 @@ func (d *sender) run(ctx context.Context) error {
 
 // acquire waits for what the next read needs: the operator's quota, a processor, and memory for the response.
 func (d *sender) acquire(ctx context.Context) error {
-	task, deposit := d.live, 0
+	s := step{task: d.live, inTurn: d.pacer.inTurn()}
 	if d.recovering {
-		task, deposit = d.metered.recovery, d.limit
+		s.task, s.deposit = d.metered.recovery, int64(d.limit)
 	}
 
 	d.progress.Begin(api.SubscriptionStatus_THROTTLED)
-	if err := d.pacer.admit(ctx, int64(deposit), d.keepAlive); err != nil {
+	if err := d.metered.admit(ctx, s, d); err != nil {
 		return err
 	}
+	d.pacer.begin()
+	return ctx.Err()
+}
 
+// awaitStepPermit implements waiter. The slots of a member also wait for each other.
+func (d *sender) awaitStepPermit(ctx context.Context, task *admission.Task) error {
 	// An idle read only moves the position. If it queued, the keep-alive that is due would go first, with the old one.
 	if !d.sub.Idle() {
 		if err := d.awaitPermit(ctx, task); err != nil {
 			return err
 		}
 	}
+	return d.awaitReading(ctx)
+}
 
-	if err := d.awaitReading(ctx); err != nil {
-		return err
-	}
-	if d.call.TryReserve() {
-		return nil
-	}
-	d.progress.Begin(api.SubscriptionStatus_SENDING) // the tenant's earlier responses must leave first
-	return d.keepingAlive(ctx, d.call.Reserve)
+// awaitRoom implements waiter.
+func (d *sender) awaitRoom(ctx context.Context, reserve func(context.Context) error) error {
+	d.progress.Begin(api.SubscriptionStatus_SENDING)
+	return d.keepingAlive(ctx, reserve)
 }
 
 // awaitPermit waits until admission control lets a task of the subscription run.

@@ -64,9 +64,10 @@ func (n *Node) ListTopics(
 // SortedTopics returns the topics of a read. It charges the quota one byte for each topic that it may have to check.
 func (a *MeteredRead) SortedTopics(ctx context.Context) ([]replica.Topic, error) {
 	cost := a.node.Replica.Catalog().ListingCost(a.filters...)
-	if err := a.Pay(ctx, cost); err != nil {
+	if err := a.Wait(ctx, cost, nil); err != nil {
 		return nil, err
 	}
+	a.Charge(cost)
 
 	// A short listing doesn't queue. A long one needs permits, and yields between its steps.
 	yield := ctx.Err

@@ -34,6 +34,8 @@ type State interface {
 	// LastSeqOf returns the seq of a topic's last message, and ExistsSince where it begins. Both are 0 if it has none.
 	LastSeqOf(name string) uint64
 	ExistsSince(name string) uint64
+	// PublishedBytesOf returns the size of a topic's records, including those that have expired.
+	PublishedBytesOf(name string) uint64
 	// Deleted reports whether a deletion has removed a message, and can also be true if the message has expired.
 	// SurelyDeleted is false if expiry may have removed it.
 	Deleted(topic string, seq uint64) bool

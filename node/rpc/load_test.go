@@ -95,6 +95,7 @@ func TestLoad(t *testing.T) {
 	p.propose(raftfsm.Trim{Points: []raftfsm.RulePoint{{Rule: pastTrimmed, Seq: newestFile}}})
 
 	withOwnCalls := p.goClient("", withoutLoadMany)
+	withOldNode := p.goClient("", withoutLoadMany, withoutRecords)
 	for _, c := range []struct {
 		topic   string
 		after   uint64
@@ -126,7 +127,7 @@ func TestLoad(t *testing.T) {
 		{topic: "k/value", after: firstValue, gaps: true, want: []uint64{value}, version: value, partial: true},
 		{topic: "k/again", after: formerValue, err: client.ErrNoMessage},
 	} {
-		for _, via := range []*client.Client{p.c, withOwnCalls} {
+		for _, via := range []*client.Client{p.c, withOwnCalls, withOldNode} {
 			e, err := via.Load(ctx, c.topic, client.LoadOptions{After: c.after, AllowGaps: c.gaps})
 			if got := loadedSeqs(e); !errors.Is(err, c.err) || !slices.Equal(got, c.want) || e.Version != c.version {
 				t.Errorf("%+v: got %v, version %d, error %v", c, got, e.Version, err)

@@ -36,6 +36,8 @@ func loadAll(stream loadStream, loads ...*api.TopicLoad) string {
 			results = append(results, "own call")
 		case r.Error != nil:
 			results = append(results, status.Code(r.Error.Err()).String())
+		case r.More:
+			results = append(results, fmt.Sprint("more after ", r.Version))
 		default:
 			results = append(results, fmt.Sprint("version ", r.Version))
 		}
@@ -61,14 +63,54 @@ func TestEachLoadHasItsOwnResult(t *testing.T) {
 		&api.TopicLoad{Topic: "shop/none", OnlyLast: true}, &api.TopicLoad{Topic: "shop/a"})
 	must.Equal(t, got, "PermissionDenied, InvalidArgument, own call, NotFound, version 1")
 
-	// The attempt costs nothing, so the call passes. That leaves a debt, for which only the loads of this subtree wait.
-	must.Equal(t, loadAll(stream, &api.TopicLoad{Topic: "shop/slow/large"}), "own call")
-	must.Get(api.NewMessagesClient(r.conn).Load(shop, &api.LoadRequest{Topic: "shop/slow/large"}))
+	// A load leaves a debt, for which only the loads of this subtree wait.
+	must.Equal(t, loadAll(stream, &api.TopicLoad{Topic: "shop/slow/large"}), "version 5")
 	got = loadAll(stream, &api.TopicLoad{Topic: "shop/slow/a"}, &api.TopicLoad{Topic: "shop/a"})
 	must.Equal(t, got, "own call, version 1")
 
 	tooMany := slices.Repeat([]*api.TopicLoad{{Topic: "shop/a"}}, api.MaxLoads+1)
 	must.Equal(t, loadAll(stream, tooMany...), "ended: InvalidArgument")
+}
+
+// TestLargeLoads checks that the node delivers and charges exactly what it reads.
+func TestLargeLoads(t *testing.T) {
+	t.Parallel()
+	const messageBytes = 100 << 10
+	r := newRig(t, true)
+	r.Publish(strings.Repeat("x", messageBytes), "large")
+	r.Publish(strings.Repeat("x", 100), slices.Repeat([]string{"medium"}, 500)...)
+	r.Publish(strings.Repeat("x", messageBytes), slices.Repeat([]string{"large"}, 11)...)
+
+	large := &api.TopicLoad{Topic: "large", AfterVersion: 1, AllowMore: true}
+	whole := &api.TopicLoad{Topic: "large"}
+	last := &api.TopicLoad{Topic: "large", OnlyLast: true}
+	for i, c := range []struct {
+		loads  []*api.TopicLoad
+		want   string
+		inDebt bool
+	}{
+		{[]*api.TopicLoad{last}, "version 512", true},
+		{[]*api.TopicLoad{{Topic: "medium"}}, "version 501", true},
+		{[]*api.TopicLoad{whole}, "own call", false}, // the client would take a page for the whole topic
+		{[]*api.TopicLoad{large, large, large, large}, "more after 504, own call, own call, own call", true},
+	} {
+		name := fmt.Sprint("app", i)
+		app := r.token(t.Context(), name, &api.Rights{Subscribe: []string{"**"}})
+		must.Get(r.access.SetQuota(t.Context(), &api.Quota{Token: name, ReadBytesPerSecond: 10}))
+
+		stream := r.openLoads(app)
+		must.Equal(t, loadAll(stream, c.loads...), c.want)
+		must.Equal(t, loadAll(stream, last) == "own call", c.inDebt)
+	}
+
+	got := loadAll(r.openLoads(t.Context()), large, large, large, large, last)
+	must.Equal(t, got, strings.Repeat("more after 504, ", 4)+"own call") // the response is full
+
+	q := &api.LoadRequest{Topic: "large", AfterVersion: 504, AsRecords: true}
+	rest := must.Get(api.NewMessagesClient(r.conn).Load(t.Context(), q))
+	if len(rest.Messages) > 0 || len(rest.Records)/messageBytes != 8 || rest.Version != 512 || rest.More {
+		t.Errorf("the rest has %d messages and %d bytes, up to %d", len(rest.Messages), len(rest.Records), rest.Version)
+	}
 }
 
 func TestSharedLoadsPayTheirQuota(t *testing.T) {
@@ -159,6 +201,16 @@ var withoutLoadMany = grpc.WithChainStreamInterceptor(func(
 	ctx context.Context, d *grpc.StreamDesc, c *grpc.ClientConn, method string, open grpc.Streamer, o ...grpc.CallOption,
 ) (grpc.ClientStream, error) {
 	return open(ctx, d, c, strings.Replace(method, "LoadMany", "Unknown", 1), o...)
+})
+
+// withoutRecords makes a node look like one of a version that ignores LoadRequest.as_records.
+var withoutRecords = grpc.WithChainUnaryInterceptor(func(
+	ctx context.Context, method string, q, r any, c *grpc.ClientConn, call grpc.UnaryInvoker, o ...grpc.CallOption,
+) error {
+	if load, ok := q.(*api.LoadRequest); ok {
+		load.AsRecords = false
+	}
+	return call(ctx, method, q, r, c, o...)
 })
 
 func TestConcurrentLoads(t *testing.T) {

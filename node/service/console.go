@@ -141,9 +141,11 @@ func (s *Caller) browseTopics(
 		return nil, err
 	}
 	defer metered.Release()
-	if err := metered.Pay(ctx, s.replica.Catalog().ListingCost(filters...)); err != nil { // as in ListTopics
+	cost := s.replica.Catalog().ListingCost(filters...) // as in ListTopics
+	if err := metered.Wait(ctx, cost, nil); err != nil {
 		return nil, err
 	}
+	metered.Charge(cost)
 
 	if err := s.browsing.Acquire(ctx, 1); err != nil {
 		return nil, err

@@ -68,7 +68,7 @@ func (s *Caller) letterReader(stopAtLoss bool) groups.Reader {
 				if d.Seq > through {
 					return delivery.ErrEnough
 				}
-				if err := metered.Take(ctx, int64(proto.Size(d)), ctx.Err); err != nil {
+				if err := metered.Wait(ctx, int64(proto.Size(d)), ctx.Err); err != nil {
 					return err
 				}
 				if err := take(d); err != nil {

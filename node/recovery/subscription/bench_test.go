@@ -43,8 +43,10 @@ func BenchmarkLoad(b *testing.B) {
 	b.ReportAllocs()
 	for b.Loop() {
 		name := names[rand.IntN(orders)]
-		if _, _, ok := f.TryReadTopic(buffer, name, 0, f.state.LastSeqOf(name), cap(buffer)); !ok {
-			b.Fatalf("the load of %s would have to wait", name)
+		reader := must.Get(f.ReadTopic(name, 0, f.state.LastSeqOf(name), segments.Owner{Impatient: true}, time.Time{}))
+		for !reader.Done() {
+			must.Get(reader.Next(b.Context(), buffer, cap(buffer)))
 		}
+		reader.Close()
 	}
 }

@@ -375,16 +375,18 @@ func (s *shop) compareLoad(name string) {
 	}
 	s.expect(s.decode(records, s.source.Topics.Name), want)
 
-	const before = "earlier records"
-	quick, _, ok := s.TryReadTopic([]byte(before), name, after, last, len(records))
-	if !ok {
-		records = nil
-	} else if want[0].Seq < s.source.History.Manifest().End() && want[0].Seq < s.source.Tip.First() {
-		s.fromFiles++
+	// An impatient reader returns a beginning of the same records, up to its version.
+	impatient := must.Get(s.ReadTopic(name, after, last, segments.Owner{Impatient: true}, time.Time{}))
+	defer impatient.Close()
+	var quick []byte
+	for err := error(nil); err != segments.ErrMustWait && !impatient.Done(); {
+		must.OK(s.t, err)
+		quick, err = impatient.Next(s.t.Context(), quick, len(records))
 	}
-	must.Equal(s.t, string(quick), before+string(records))
+	records, _ = cutAfter(records, 0, impatient.Version())
+	must.Equal(s.t, string(quick), string(records))
 
-	if _, _, ok := s.TryReadTopic(nil, name, after, last, len(records)-1); ok {
-		s.t.Fatalf("a load of %q has exceeded its limit", name)
+	if impatient.Done() && want[0].Seq < s.source.History.Manifest().End() && want[0].Seq < s.source.Tip.First() {
+		s.fromFiles++
 	}
 }

@@ -27,8 +27,11 @@ type TopicReader struct {
 	name   string
 	cursor *recovery.Cursor
 
+	impatient bool // see segments.Owner
+
 	after, last uint64 // the part is (after, last]
 	returned    uint64 // the seq of the newest message that Next has returned, or 0
+	count       int    // of the messages that Next has returned
 }
 
 // Sync waits until this node has applied all that any node had applied before the call. With allowStale, it doesn't
@@ -46,7 +49,8 @@ func (st *Stream) SyncWith(allowStale bool, catchUp func() error) (stale bool, e
 }
 
 // ReadTopic returns a reader of a topic's messages in (after, last]. last must be the seq of one of them. The caller
-// must close the reader. It waits for the object store only until storeDeadline.
+// must close the reader. It waits for the object store only until storeDeadline, and for nothing if the owner is
+// impatient.
 func (st *Stream) ReadTopic(
 	name string, after, last uint64, o segments.Owner, storeDeadline time.Time,
 ) (*TopicReader, error) {
@@ -57,29 +61,7 @@ func (st *Stream) ReadTopic(
 
 	cursor := recovery.NewCursor(st.silentSourceFor(o, storeDeadline), filters, after)
 	cursor.EndAt(last)
-	return &TopicReader{stream: st, name: name, cursor: cursor, after: after, last: last}, nil
-}
-
-// TryReadTopic appends all records that a TopicReader of (after, last] would return, and says how many bytes it has
-// examined. It gives up, and leaves dst as it was, if they have more than limit bytes, if it would have to wait for the
-// disk, and after any error. Use ReadTopic then.
-func (st *Stream) TryReadTopic(
-	dst []byte, name string, after, last uint64, limit int,
-) (_ []byte, examined int64, ok bool) {
-	r, err := st.ReadTopic(name, after, last, segments.Owner{Impatient: true}, time.Time{})
-	if err != nil {
-		return dst, 0, false
-	}
-	defer r.Close()
-
-	all, end := dst, len(dst)+limit
-	for err == nil && !r.Done() && len(all) < end {
-		all, err = r.Next(neverWait, all, end-len(all))
-	}
-	if err != nil || !r.Done() || len(all) > end {
-		return dst, r.BytesExamined(), false
-	}
-	return all, r.BytesExamined(), true
+	return &TopicReader{stream: st, name: name, cursor: cursor, impatient: o.Impatient, after: after, last: last}, nil
 }
 
 // neverWait is a context that has ended. A cursor looks at its context only when it must wait.
@@ -91,12 +73,16 @@ var neverWait = func() context.Context {
 
 // Next appends padded records to dst, like recovery.Cursor.Next. If the oldest messages of the part are no longer
 // kept, it begins with the first that is. Errors are ErrTrimmed, segments.ErrNotHere, segments.ErrCorrupt,
-// recovery.ErrSlowStore, and that of ctx.
+// recovery.ErrSlowStore, and that of ctx. An impatient reader returns segments.ErrMustWait if its cursor fails, and
+// leaves the reason to a patient one. After ErrSlowStore and ErrMustWait, all records in dst are valid.
 func (r *TopicReader) Next(ctx context.Context, dst []byte, limit int) ([]byte, error) {
+	if r.impatient {
+		ctx = neverWait
+	}
 	start := len(dst)
-	dst, _, err := r.cursor.Next(ctx, dst, limit)
-	if err != nil {
-		return dst, r.stream.reportMissing(err)
+	dst, _, readErr := r.cursor.Next(ctx, dst, limit)
+	if readErr != nil && !r.impatient {
+		return dst[:start], r.stream.reportMissing(readErr)
 	}
 	dst, _ = cutAfter(dst, start, r.last)
 
@@ -105,16 +91,22 @@ func (r *TopicReader) Next(ctx context.Context, dst []byte, limit int) ([]byte, 
 			return dst, err
 		}
 		r.returned = record.Seq()
+		r.count++
 	}
 
-	if !r.Done() && r.cursor.Position() >= r.last {
+	switch {
+	case r.Done():
+		return dst, nil
+	case readErr != nil:
+		return dst, segments.ErrMustWait
+	case r.cursor.Position() >= r.last:
 		return dst, r.explainMissing(r.last)
 	}
 	return dst, nil
 }
 
-// Waiting reports whether Next must wait for memory or for the object store.
-func (r *TopicReader) Waiting() bool { return r.cursor.Waiting() }
+// Waiting reports whether Next will wait for memory or for the object store.
+func (r *TopicReader) Waiting() bool { return !r.impatient && r.cursor.Waiting() }
 
 // Wait blocks while Waiting is true. Errors are recovery.ErrSlowStore and that of ctx.
 func (r *TopicReader) Wait(ctx context.Context) error { return r.cursor.AwaitReadyInTime(ctx) }
@@ -149,6 +141,12 @@ func (r *TopicReader) explainMissing(seq uint64) error {
 
 // Done reports whether Next has returned the last message.
 func (r *TopicReader) Done() bool { return r.returned == r.last }
+
+// Version returns the seq of the newest message that Next has returned, or 0.
+func (r *TopicReader) Version() uint64 { return r.returned }
+
+// Count returns how many messages Next has returned.
+func (r *TopicReader) Count() int { return r.count }
 
 // BytesExamined returns how much the reader has read so far; see recovery.Cursor.BytesExamined.
 func (r *TopicReader) BytesExamined() int64 { return r.cursor.BytesExamined() }
