@@ -40,6 +40,7 @@ public interface GroupConsumer extends AutoCloseable {
 
     /**
      * Asks the cluster how far the whole group is behind. It has the timeout of the client that created the consumer.
+     * Throws {@link RefusedException} if the node can't measure the lag, for example because a quota is used up.
      */
     Lag lag();
 

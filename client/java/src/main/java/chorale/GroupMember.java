@@ -114,7 +114,12 @@ final class GroupMember implements GroupConsumer {
     @Override
     public Lag lag() {
         var request = new Request("GET", "groups/").with("group", options.group);
-        Json lag = cluster.within(callTimeout, scope -> cluster.call(request, scope)).result().object("lag");
+        Json group = cluster.within(callTimeout, scope -> cluster.call(request, scope)).result();
+        if (!group.has("lag")) {
+            throw new RefusedException("", "the node can't measure the lag: " + group.text("lag_error"));
+        }
+
+        Json lag = group.object("lag");
         Json messages = lag.object("messages");
         boolean exact = messages.number("low") == messages.number("high") && !lag.flag("age_estimated");
         return new Lag(messages.number("estimate"), lag.seconds("age_seconds"), exact);

@@ -42,6 +42,17 @@ class CallTest {
     }
 
     @Test
+    void theLagIsAnErrorIfTheNodeCannotMeasureIt() throws Exception {
+        try (Client client = Client.dial(node.options())) {
+            var lag = new FutureTask<>(client.consumer(new ConsumerOptions("a/g", "t"))::lag);
+            Thread.startVirtualThread(lag);
+            node.take().reply(200, "{'lag_error':'a quota is used up'}");
+            Throwable error = assertThrows(Exception.class, lag::get).getCause();
+            assertTrue(error instanceof RefusedException && error.getMessage().contains("a quota is used up"));
+        }
+    }
+
+    @Test
     void theFirstReadOfTheStateKnowsThatACallHasSucceeded() throws Exception {
         try (Client client = Client.dial(node.options())) {
             var published = client.publishAsync(Message.of("t", "x"));
