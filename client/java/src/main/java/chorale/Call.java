@@ -219,7 +219,7 @@ final class Call {
             http.setEntity(new ByteArrayEntity(request.body, null));
         }
         if (request.stream) {
-            http.addHeader("Accept", FrameDecoder.CONTENT_TYPE);
+            http.addHeader("Accept", FrameDecoder.accepted());
         }
 
         for (var header : request.headers.entrySet()) {

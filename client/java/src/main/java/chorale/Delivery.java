@@ -59,7 +59,7 @@ public final class Delivery implements Event {
     public List<Header> headers() {
         List<Header> decoded = headers;
         if (decoded == null) {
-            decoded = encodedHeaders == null ? List.of() : FrameDecoder.readHeaders(encodedHeaders);
+            decoded = encodedHeaders == null ? List.of() : Bodies.readHeaders(encodedHeaders);
             headers = decoded;
         }
         return decoded;

@@ -1,13 +1,12 @@
 package chorale;
 
+import static chorale.Fields.require;
 import static java.nio.charset.StandardCharsets.US_ASCII;
 import static java.nio.charset.StandardCharsets.UTF_8;
 
 import java.io.IOException;
 import java.nio.ByteBuffer;
-import java.time.Instant;
 import java.util.ArrayList;
-import java.util.Arrays;
 import java.util.HashMap;
 import java.util.List;
 import java.util.Map;
@@ -21,6 +20,7 @@ import java.util.zip.CRC32;
  */
 final class FrameDecoder {
     static final String CONTENT_TYPE = "application/vnd.chorale.frames";
+    static final int RECORD_HEAD_BYTES = 40;
 
     private static final int HEAD_BYTES = 16;
     private static final int MAX_BODY_BYTES = 32 << 20;
@@ -28,6 +28,7 @@ final class FrameDecoder {
     private static final int MAX_REUSED_BYTES = 96 << 10;
     private static final int KIND_EVENT = 1;
     private static final int KIND_BATCH = 2;
+    private static final int KIND_PACKED = 4;
 
     private static final int FLAG_CLEAR_TOPICS = 1;
     private static final int FLAG_APPEARED = 2;
@@ -44,15 +45,25 @@ final class FrameDecoder {
     /** The names of topics by their IDs. The node clears it from time to time, which bounds its size. */
     private Map<Integer, String> topics = new HashMap<>();
 
-    // Messages that were stored together have the same time, and share the object.
-    private long lastNanos;
-    private Instant lastTime = Instant.EPOCH;
+    private PackedBatch packed; // null unless one has messages left
+    /** The next packed batch can use the memory of the last one. Any other frame drops it, as on an idle stream. */
+    private byte[] spareContent = {};
+
+    /** Returns the header Accept of a stream. */
+    static String accepted() {
+        return Decompressor.isUsable() ? CONTENT_TYPE + "; packed=zstd" : CONTENT_TYPE;
+    }
 
     /**
      * Consumes the input up to the end of the next frame, and returns that frame. Returns null if the input ends first.
      * It throws if the frame is damaged, and must not be called again then.
+     *
+     * <p>A packed batch comes as several frames. The later ones consume no input.
      */
     Frame next(ByteBuffer input) throws IOException {
+        if (packed != null) {
+            return nextPart();
+        }
         if (body == null) {
             if (!fill(head, input)) {
                 return null;
@@ -68,6 +79,9 @@ final class FrameDecoder {
         body = null;
         require(checksum(bytes, length) == bodyChecksum, "its body has a wrong checksum");
 
+        if (kind != KIND_PACKED && spareContent.length > 0) {
+            spareContent = new byte[0];
+        }
         if (kind == KIND_EVENT) {
             return new Frame.Notice(Json.parse(bytes, 0, length));
         }
@@ -93,7 +107,7 @@ final class FrameDecoder {
         head.clear();
 
         require(length >= 0 && length <= MAX_BODY_BYTES, "it is longer than 32 MiB");
-        require(kind == KIND_EVENT || kind == KIND_BATCH, "its kind is unknown");
+        require(kind == KIND_EVENT || kind == KIND_BATCH || kind == KIND_PACKED, "its kind is unknown");
         body = ByteBuffer.wrap(bufferFor(length), 0, length);
     }
 
@@ -128,9 +142,22 @@ final class FrameDecoder {
             in.skip(messageCount); // this client has no diff
         }
 
+        if (kind == KIND_PACKED) {
+            packed = new PackedBatch(in, messageCount, position, this::topic, spareContent);
+            spareContent = packed.content;
+            return nextPart();
+        }
         List<Delivery> messages = readRecords(in, position);
         require(messageCount > 0 && messages.size() == messageCount, "its number of messages is wrong");
         return new Frame.Batch(messages);
+    }
+
+    private Frame nextPart() throws IOException {
+        var part = new Frame.Batch(packed.nextPart());
+        if (!packed.hasMore()) {
+            packed = null;
+        }
+        return part;
     }
 
     private void readTopics(Fields in, int count, int nameBytes) throws IOException {
@@ -149,141 +176,38 @@ final class FrameDecoder {
 
     private List<Delivery> readRecords(Fields in, String batchPosition) throws IOException {
         List<Delivery> messages = new ArrayList<>();
+        var bodies = new Bodies(in.bytes, in.offset + in.remaining(), batchPosition);
         while (in.hasMore()) {
-            messages.add(readRecord(in, batchPosition));
+            messages.add(readRecord(in, bodies));
         }
         return messages;
     }
 
-    /** Copies the payload and the headers, because the next frame overwrites this one. */
-    private Delivery readRecord(Fields in, String batchPosition) throws IOException {
-        long start = in.offset;
+    private Delivery readRecord(Fields in, Bodies bodies) throws IOException {
         int size = in.readInt();
-        String topic = topics.get(in.readInt());
-        require(topic != null, "a record has an unknown topic");
-
+        String topic = topic(in.readInt());
         long seq = in.readLong();
         long prev = in.readLong();
-        Instant time = readTime(in);
+        long nanos = in.readLong();
         in.skip(RECORD_CHECKSUM_BYTES); // the frame's checksum makes them redundant
 
-        long headerBytes = in.readVarint();
-        byte[] headers = headerBytes == 0 ? null : checkHeaders(in.readBytes(headerBytes));
-        byte[] payload = in.readBytes(start + size - in.offset);
+        int length = size - RECORD_HEAD_BYTES;
+        int offset = in.skip(length);
         in.skip(Math.floorMod(-size, RECORD_ALIGNMENT));
 
-        return new Delivery(prev, time, topic, null, headers, payload, new Mark(batchPosition, seq, true));
+        bodies.check(offset, length);
+        return bodies.decode(offset, length, topic, seq, prev, nanos);
     }
 
-    private Instant readTime(Fields in) throws IOException {
-        long nanos = in.readLong();
-        if (nanos != lastNanos) {
-            lastNanos = nanos;
-            lastTime = Instant.ofEpochSecond(0, nanos);
-        }
-        return lastTime;
-    }
-
-    /** Only follows the lengths, because most programs read no headers. */
-    private static byte[] checkHeaders(byte[] encoded) throws IOException {
-        for (var in = new Fields(encoded); in.hasMore();) {
-            in.skip(in.readVarint());
-            in.skip(in.readVarint());
-        }
-        return encoded;
-    }
-
-    /** Decodes the headers of a record that this class has accepted. The result shares no memory with them. */
-    static List<Header> readHeaders(byte[] encoded) {
-        List<Header> headers = new ArrayList<>();
-        try {
-            for (var in = new Fields(encoded); in.hasMore();) {
-                byte[] key = in.readBytes(in.readVarint());
-                byte[] value = in.readBytes(in.readVarint());
-                headers.add(new Header(key, value));
-            }
-        } catch (IOException e) {
-            throw new AssertionError(e);
-        }
-        return List.copyOf(headers);
+    private String topic(int id) throws IOException {
+        String topic = topics.get(id);
+        require(topic != null, "a record has an unknown topic");
+        return topic;
     }
 
     private static int checksum(byte[] bytes, int length) {
         var crc = new CRC32();
         crc.update(bytes, 0, length);
         return (int) crc.getValue();
-    }
-
-    private static void require(boolean valid, String problem) throws IOException {
-        if (!valid) {
-            throw damaged(problem);
-        }
-    }
-
-    private static IOException damaged(String problem) {
-        return new IOException("a frame is damaged (" + problem + "): if that repeats, check the proxies on the way");
-    }
-
-    /**
-     * Reads little-endian fields from an array, and throws if one doesn't fit. A {@link ByteBuffer} could do that too,
-     * but its many layers of calls are slow until the JIT compiler has inlined them, and a recovery is often the first
-     * thing that a program does.
-     */
-    private static final class Fields {
-        private final byte[] bytes;
-        private final int end;
-        int offset;
-
-        Fields(byte[] bytes) {
-            this(bytes, bytes.length);
-        }
-
-        Fields(byte[] bytes, int end) {
-            this.bytes = bytes;
-            this.end = end;
-        }
-
-        boolean hasMore() {
-            return offset < end;
-        }
-
-        /** Moves past a field, and returns where it begins. */
-        int skip(long length) throws IOException {
-            require(length >= 0 && length <= end - offset, "a field has a wrong length");
-            int start = offset;
-            offset += (int) length;
-            return start;
-        }
-
-        byte[] readBytes(long length) throws IOException {
-            int start = skip(length);
-            return Arrays.copyOfRange(bytes, start, offset);
-        }
-
-        int readInt() throws IOException {
-            return intAt(skip(Integer.BYTES));
-        }
-
-        long readLong() throws IOException {
-            int start = skip(Long.BYTES);
-            return (intAt(start) & 0xffffffffL) | ((long) intAt(start + Integer.BYTES) << 32);
-        }
-
-        /** Reads a length. Each byte has 7 bits of it, the lowest first. A high bit says that another byte follows. */
-        long readVarint() throws IOException {
-            long value = 0;
-            for (int shift = 0; shift < Integer.SIZE; shift += 7) {
-                byte next = bytes[skip(1)];
-                value |= (long) (next & 0x7f) << shift;
-                if (next >= 0) {
-                    return value;
-                }
-            }
-            throw damaged("a length has too many bytes");
-        }
-
-        private int intAt(int i) {
-            return (bytes[i] & 0xff) | (bytes[i + 1] & 0xff) << 8 | (bytes[i + 2] & 0xff) << 16 | bytes[i + 3] << 24;
-        }
     }
 }

@@ -16,6 +16,7 @@ import java.util.zip.CRC32C;
 final class Frames {
     static final int EVENT = 1;
     static final int BATCH = 2;
+    static final int PACKED = 4;
 
     private Frames() {}
 
@@ -89,7 +90,7 @@ final class Frames {
         return join(out.toByteArray(), bytes);
     }
 
-    private static byte[] ints(int... values) {
+    static byte[] ints(int... values) {
         ByteBuffer out = ByteBuffer.allocate(4 * values.length).order(ByteOrder.LITTLE_ENDIAN);
         Arrays.stream(values).forEach(out::putInt);
         return out.array();
