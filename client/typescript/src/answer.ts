@@ -1,6 +1,6 @@
 import {onAbort, type Signals, unlessStalled} from "./async.js";
 import type {ChoraleError} from "./errors.js";
-import {FrameDecoder, framesType} from "./frames.js";
+import {FrameDecoder, framesType, type Unpacker} from "./frames.js";
 import type {Exchange, Head} from "./transport.js";
 import {concat, decodeError, decodeLines, decodeLossily, type Json} from "./wire.js";
 
@@ -18,7 +18,13 @@ export class Answer {
   #frames?: FrameDecoder; // only a stream has it
   #stopListening = () => {};
 
-  constructor(readonly node: URL, readonly token: string, readonly exchange: Exchange, private readonly watch: Watch) {}
+  constructor(
+    readonly node: URL,
+    readonly token: string,
+    readonly exchange: Exchange,
+    private readonly watch: Watch,
+    private readonly unpacker?: Unpacker,
+  ) {}
 
   /** Reads the whole answer, or the first events of a stream. The signals apply until `close`. */
   async receive(isStream: boolean, isRead: boolean, timeoutMs: number, signals: Signals): Promise<void> {
@@ -58,12 +64,14 @@ export class Answer {
    * is a damaged frame, but the events before it are returned first.
    */
   async nextEvents(timeoutMs: number): Promise<Json[]> {
-    const frames = (this.#frames ??= new FrameDecoder());
+    const frames = (this.#frames ??= new FrameDecoder(this.unpacker));
     while (!frames.damage) {
-      const chunks = await this.#read(timeoutMs);
+      // A packed batch can keep the application busy for long. Heartbeats and its timers must run meanwhile.
+      if (frames.hasMore()) await this.unpacker?.nextTurn();
+      const chunks = frames.hasMore() ? [] : await this.#read(timeoutMs);
       if (!chunks) throw new Error("the stream has ended early");
 
-      const events = chunks.flatMap((chunk) => frames.decode(chunk));
+      const events = frames.decode(...chunks);
       if (events.length > 0) return events;
     }
     throw frames.damage;

@@ -1,7 +1,7 @@
 import type {Abortable} from "./async.js";
 import {checkFields, checkFunction, checkPositive} from "./check.js";
 import type {Cluster} from "./cluster.js";
-import {InvalidError} from "./errors.js";
+import {InvalidError, RefusedError} from "./errors.js";
 import {consumeOptionNames, type ConsumeOptions, type ConsumerStats, type Handler, type Lag} from "./group.js";
 import {Member} from "./member.js";
 import type {Filters} from "./message.js";
@@ -10,7 +10,8 @@ import {checkedCallOptions, withTimeout} from "./timeout.js";
 
 /** The part of a node's answer that `lag` reads. */
 interface GroupAnswer {
-  lag: {
+  lag_error?: string;
+  lag?: {
     messages: Record<"estimate" | "low" | "high", number | string>;
     age_seconds: number;
     age_estimated?: boolean;
@@ -83,14 +84,20 @@ export class Consumer {
     return {...this.#stats};
   }
 
-  /** Asks the cluster how far the whole group is behind. It rejects with NoGroupError before the group exists. */
+  /**
+   * Asks the cluster how far the whole group is behind. It rejects with NoGroupError before the group exists, and with
+   * RefusedError if the node can't measure the lag, for example because a quota is used up.
+   */
   async lag(options?: Abortable): Promise<Lag> {
     const request = {path: "groups/", query: {group: this.#name}};
     const answer = await withTimeout(this.#cluster, checkedCallOptions(options), (signal) => {
       return this.#cluster.ask({...request, signal});
     });
 
-    const {messages, age_seconds, age_estimated, stalled_seconds} = (answer as GroupAnswer).lag;
+    const {lag, lag_error} = answer as GroupAnswer;
+    if (!lag) throw new RefusedError(`the node can't measure the lag: ${lag_error ?? ""}`);
+
+    const {messages, age_seconds, age_estimated, stalled_seconds} = lag;
     return {
       messages: Number(messages.estimate),
       ageMs: 1000 * age_seconds,

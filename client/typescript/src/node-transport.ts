@@ -10,11 +10,13 @@ import {createSecureContext, type TLSSocket} from "node:tls";
 
 import {backgroundTimer} from "./async.js";
 import {InvalidError} from "./errors.js";
+import {nodeUnpacker} from "./node-unpacker.js";
 import type {Body, Exchange, Head, Transport} from "./transport.js";
 import {describe} from "./wire.js";
 
 export class NodeTransport implements Transport {
   readonly hint = "and that tlsCa is set if and only if the nodes use TLS";
+  readonly unpacker = nodeUnpacker;
   readonly #tls: TlsContext;
   /** Each node has its own pool of connections, because a spare has the same URL as its given node. */
   readonly #agents = new Map<URL, Agent>();

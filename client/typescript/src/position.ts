@@ -41,7 +41,7 @@ export class BatchPositions {
   }
 
   /** Returns the position after the message with this seq. */
-  after(seq: bigint): string {
+  after(seq: number | bigint): string {
     const digits = String(seq);
     const sum = crc32c.ofBytes(this.#laterFields, crc32c.ofAscii(digits, this.#startSum));
     return this.#start + digits + this.#end + toHex(sum);

@@ -1,5 +1,6 @@
 // The little that the client needs from HTTP, and its implementation with fetch. node-transport.ts has the other one.
 
+import type {Unpacker} from "./frames.js";
 import type {Bytes} from "./values.js";
 
 export type Body = string | Bytes;
@@ -9,6 +10,8 @@ export interface Transport {
   readonly scheme: "http" | "https";
   /** What to check if no node has ever answered. */
   readonly hint: string;
+  /** Without it, the client doesn't ask for packed batches. */
+  readonly unpacker?: Unpacker | undefined;
   /** Sets a function that gets a new node for each further IP address of a host. A browser hides these addresses. */
   reportSpares?(onSpare: (spare: URL) => void): void;
   /** Starts a request: a POST if it has a body, even an empty one, and otherwise a GET. */

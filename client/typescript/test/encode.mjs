@@ -1,5 +1,7 @@
 // Writes frames as a node does. It shares no code with the client.
 
+import {zstdCompressSync} from "node:zlib";
+
 export const framesType = "application/vnd.chorale.frames";
 
 function crc(polynomial, bytes) {
@@ -30,10 +32,31 @@ export function frame(kind, body, length = body.length) {
 
 export const eventFrame = (json) => frame(1, Buffer.from(json));
 
-function record({seq, topicId = 1, prev = 0, nanoseconds = 0, headers = [], payload = ""}) {
-  const body = join(withLength(join(...headers.flat().map(withLength))), payload);
+const bodyOf = ({headers = [], payload = ""}) => join(withLength(join(...headers.flat().map(withLength))), payload);
+
+function record({seq, topicId = 1, prev = 0, nanoseconds = 0, ...rest}) {
+  const body = bodyOf(rest);
   const size = 40 + body.length;
   return join(uint32s(size, topicId), uint64s(seq, prev, nanoseconds, 0), body, Buffer.alloc(-size & 7));
+}
+
+// Returns the content of a packed batch. The bodies are in reverse order. A message can override `offset` and `length`.
+export function packedContent(messages) {
+  const bodies = messages.map(bodyOf);
+  let end = bodies.reduce((sum, body) => sum + body.length, 36 * messages.length);
+  const rows = messages.map(({seq, topicId = 1, prev = 0, nanoseconds = 0, offset, length}, i) => {
+    end -= bodies[i].length;
+    return join(uint64s(seq, prev, nanoseconds), uint32s(topicId, offset ?? end, length ?? bodies[i].length));
+  });
+  const planes = Array.from({length: 36}, (_, byte) => rows.map((row) => row[byte]));
+  return join(...planes, ...bodies.toReversed());
+}
+
+// Returns the frame of a packed batch. The options can override its parts.
+export function packedFrame(messages, options = {}) {
+  const {content = packedContent(messages), zstd = zstdCompressSync(content), size = content.length} = options;
+  const packed = join(uint32s(options.count ?? messages.length, size, zstd.length), zstd, "padding");
+  return frame(4, batchBody(messages, {...options, packed}));
 }
 
 // Returns the body of a batch. `names` has the topics by their IDs.
@@ -42,12 +65,13 @@ export function batchBody(messages, {
     1: "t"
   },
   flags = 0,
+  packed,
   position = positionAt(messages.at(-1).seq)
 } = {}) {
   const ids = Object.keys(names);
   const text = join(...Object.values(names).map((name) => name + "\n"));
   const head = uint32s(flags, messages.length, position.length, ids.length, text.length);
-  return join(head, position, uint32s(...ids), text, ...messages.map(record));
+  return join(head, position, uint32s(...ids), text, packed ?? join(...messages.map(record)));
 }
 
 export const batchFrame = (messages, options) => frame(2, batchBody(messages, options));

@@ -2,10 +2,12 @@
 
 import assert from "node:assert/strict";
 import {test} from "node:test";
-import {batchBody, batchFrame, eventFrame, frame, positionAt} from "./encode.mjs";
+import {zstdCompressSync} from "node:zlib";
+import {batchBody, batchFrame, eventFrame, frame, packedContent, packedFrame, positionAt} from "./encode.mjs";
 import {range} from "./helpers.mjs";
 import {crc32, crc32c} from "./node_modules/chorale/dist/crc.js";
 import {FrameDecoder} from "./node_modules/chorale/dist/frames.js";
+import {nodeUnpacker} from "./node_modules/chorale/dist/node-unpacker.js";
 
 const bytes = (data) => new Uint8Array(Buffer.from(data));
 
@@ -17,8 +19,9 @@ function takeAll(batch) {
 
 // Returns the events of the chunks, with each message as a plain object, and the text of the damage.
 function decode(...chunks) {
-  const decoder = new FrameDecoder();
+  const decoder = new FrameDecoder(nodeUnpacker);
   const events = chunks.flatMap((chunk) => decoder.decode(chunk));
+  while (decoder.hasMore()) events.push(...decoder.decode());
   const plain = events.map((event) => event.batch ? takeAll(event.batch) : event);
   return {events: plain, damage: decoder.damage && decoder.damage.message};
 }
@@ -57,7 +60,7 @@ const stream = [
       delivery(11n, "\ufeff🎵/é"),
     ],
   ],
-  [batchFrame([{seq: 12}], {names: {}}), [delivery(12n, "t")]],
+  [packedFrame([{seq: 12}], {names: {}}), [delivery(12n, "t")]],
   [
     batchFrame([{seq: 13}, {seq: large, prev: large - 1n}],
       {names: {1: "renamed"}, flags: 1, position: positionAt(large, later)}),
@@ -176,8 +179,61 @@ test("headers are decoded once, when they are read, and can be replaced", (t) =>
 });
 
 test("a message shares no buffer with its batch, so keeping it keeps nothing else", () => {
-  const [[{headers, payload}]] = decode(batchFrame([richMessage])).events;
-  for (const data of [payload, ...headers.flat()].filter(ArrayBuffer.isView)) {
-    assert.equal(data.buffer.byteLength, data.length);
+  for (const encode of [batchFrame, packedFrame]) {
+    const [[{headers, payload}]] = decode(encode([richMessage])).events;
+    for (const data of [payload, ...headers.flat()].filter(ArrayBuffer.isView)) {
+      assert.equal(data.buffer.byteLength, data.length);
+    }
+  }
+});
+
+test("a packed batch has the same messages as records", () => {
+  const messages = [{seq: 9}, richMessage, {seq: large, prev: large - 1n, topicId: 2 ** 32 - 1, nanoseconds: -1}];
+  const options = {names: {1: "t", [2 ** 32 - 1]: "u"}, position: positionAt(large, later)};
+  const got = decode(packedFrame(messages, options));
+  assert.equal(got.events[0].length, 3);
+  assert.deepEqual(got, decode(batchFrame(messages, options)));
+});
+
+test("packed batches come in small parts, and the next one stays packed meanwhile", (t) => {
+  const decompress = t.mock.fn(nodeUnpacker.decompress);
+  const decoder = new FrameDecoder({...nodeUnpacker, decompress});
+  const packed = (first) => packedFrame(range(4).map((i) => ({seq: first + i, payload: "x".repeat(40_000)})));
+
+  const describe = (events) => events.map(({batch}) => [batch.firstSeq, batch.position, decompress.mock.callCount()]);
+  const parts = [describe(decoder.decode(Buffer.concat([packed(1), packed(5)])))];
+  while (decoder.hasMore()) parts.push(describe(decoder.decode()));
+  assert.deepEqual(parts.filter(({length}) => length > 0),
+    [[[1n, positionAt(2), 1]], [[3n, positionAt(4), 1]], [[5n, positionAt(6), 2]], [[7n, positionAt(8), 2]]]);
+});
+
+test("a malformed or oversized packed batch has no messages, even if only its last part is wrong", () => {
+  const first = {seq: 1, payload: "x".repeat(70_000)};
+  const messages = [first, {seq: 2, headers: [["k", "v"]]}];
+  const content = packedContent(messages);
+  const zstd = zstdCompressSync(content);
+  const last = (fields) => packedFrame([first, {...messages[1], ...fields}]);
+
+  const cases = [
+    [packedFrame(messages, {size: 2 ** 25 + 1}), /larger than 32 MiB/],
+    [packedFrame(messages, {zstd: zstdCompressSync(Buffer.alloc(2 ** 24))}), /larger than 70078 bytes/],
+    [packedFrame(messages, {size: content.length + 1}), /wrong size/],
+    [packedFrame(messages, {size: 0}), /damaged/],
+    [packedFrame(messages, {zstd: zstd.subarray(0, -1)}), /damaged/],
+    [packedFrame(messages, {zstd: bytes("not zstd")}), /damaged/],
+    [packedFrame(messages, {count: 0}), /0 of 2 messages/],
+    [packedFrame(messages, {count: 2 ** 32 - 1}), /larger than its content/],
+    [packedFrame(messages, {content: Buffer.from(content).fill(3, 72, 73)}), /a header is longer/],
+    [last({offset: 77, length: 70_001}), /larger than its content/],
+    [last({offset: content.length - 4}), /impossible length/],
+    [last({length: 0}), /impossible length/],
+    [last({length: 4}), /impossible length/],
+    [last({seq: 1}), /seq 1 after seq 1/],
+    [last({topicId: 7}), /name of topic 7/],
+  ];
+  for (const [malformed, want] of cases) {
+    const {events, damage} = decode(malformed);
+    assert.deepEqual(events, []);
+    assert.match(damage, want);
   }
 });

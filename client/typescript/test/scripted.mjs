@@ -11,7 +11,7 @@ import {inspect} from "node:util";
 import {setFlagsFromString} from "node:v8";
 import {runInNewContext} from "node:vm";
 import * as chorale from "chorale";
-import {batchFrame, decodeBody, eventFrame, framesType, positionAt as at, toFrames} from "./encode.mjs";
+import {batchFrame, decodeBody, eventFrame, framesType, packedFrame, positionAt as at, toFrames} from "./encode.mjs";
 import {collect, forever, range, texts, transports, until} from "./helpers.mjs";
 import {Backoff, unlessStalled} from "./node_modules/chorale/dist/async.js";
 import {Nodes} from "./node_modules/chorale/dist/nodes.js";
@@ -31,7 +31,7 @@ async function startNode(t, ...script) {
     const isBinary = body.length > 0 && incoming.headers["content-type"] === "application/vnd.chorale.messages";
     request.messages = isBinary ? decodeBody(body) : [];
     requests.push(request);
-    if (incoming.headers.accept === framesType) response.setHeader("Content-Type", framesType);
+    if (incoming.headers.accept?.startsWith(framesType)) response.setHeader("Content-Type", framesType);
     script[Math.min(requests.length, script.length) - 1](response, request);
   });
   server.keepAliveTimeout = 0; // on a slow machine, a timeout would add a retry
@@ -1145,4 +1145,30 @@ test("without callbacks, many subscriptions log a warning and a wait once", asyn
 
   assert.deepEqual(warnings, ["no such key"]);
   assert.match(logged.join("\n"), /^chorale: no such key\nchorale: waiting \(outage\): node .*$/);
+});
+
+test("only Node.js asks for packed batches, and the event loop runs while it delivers one", async (t) => {
+  const messages = range(200).map((i) => ({seq: i + 1, payload: "x".repeat(1000)}));
+  const frames = Buffer.concat([toFrames(opened(0, 200)), packedFrame(messages), toFrames(event("end", 200))]);
+  const node = await startNode(t, (response) => response.end(frames), send(opened(0), event("end", 0)));
+  await using client = chorale.dial(node.address);
+
+  let turns = 0;
+  const turnsSeen = new Set();
+  for await (const message of await client.subscribe("t", {until: "tip"})) {
+    assert.equal(message.position, at(message.seq));
+    turnsSeen.add(turns);
+    setImmediate(() => turns++);
+  }
+  assert.deepEqual([client.stats.received, turnsSeen.size], [200, 4]);
+
+  await using browser = (await import("chorale/browser")).dial(node.address);
+  await collect(await browser.subscribe("t", {until: "tip"}));
+  assert.deepEqual(header(node, "accept"), [framesType + "; packed=zstd", framesType]);
+});
+
+test("lag rejects with the node's reason if the node can't measure it", async (t) => {
+  const node = await startNode(t, send(line({lag_error: "a quota is used up"})));
+  await using client = chorale.dial(node.address);
+  await assert.rejects(client.consumer("a/g", "t").lag(), {name: "RefusedError", message: /a quota is used up/});
 });
