@@ -44,7 +44,8 @@ func startJava(t *testing.T) (port string, err error) {
 	}
 
 	const shortDNSCache = "-Dsun.net.inetaddr.ttl=1" // TestDNS would wait 30 s for new addresses
-	cmd := exec.CommandContext(t.Context(), "java", append(args, shortDNSCache, "chorale.Driver")...)
+	const allowZstd = "--enable-native-access=ALL-UNNAMED"
+	cmd := exec.CommandContext(t.Context(), "java", append(args, shortDNSCache, allowZstd, "chorale.Driver")...)
 	cmd.Stderr = &logs
 	stdout, err := cmd.StdoutPipe()
 	if err != nil {
