@@ -4,8 +4,7 @@ from collections.abc import Iterable
 from itertools import chain
 from typing import Any
 
-from ._batches import Batch, Columns
-from ._types import integers
+from ._columns import Columns, Values
 
 try:
     import pyarrow as pa
@@ -18,7 +17,7 @@ _CHUNK_BYTES = 4 << 20
 
 
 class TableBuilder:
-    """Collects batches. Only the first one may lack the beginning of its frame."""
+    """Collects batches. Only the first one may lack the beginning of its columns."""
 
     def __init__(self, has_appeared: bool) -> None:
         self._has_appeared = has_appeared
@@ -26,10 +25,10 @@ class TableBuilder:
         self._pending: list[Columns] = []
         self._pending_bytes = self._skipped = 0
 
-    def add(self, batch: Batch) -> None:
-        self._skipped += batch._first
-        self._pending.append(batch._columns)
-        self._pending_bytes += len(batch._columns.body)
+    def add(self, columns: Columns, first: int) -> None:
+        self._skipped += first
+        self._pending.append(columns)
+        self._pending_bytes += columns.size
         if self._pending_bytes >= _CHUNK_BYTES:
             self._flush()
 
@@ -41,12 +40,12 @@ class TableBuilder:
     def _flush(self) -> None:
         frames = self._pending
         columns = {
-            "seq": _numbers(pa.int64(), (integers("q", c.body[c.seqs_at]) for c in frames)),
-            "prev": _numbers(pa.int64(), (integers("q", c.body[c.prevs_at]) for c in frames)),
-            "time": _times(integers("q", c.body[c.times_at]) for c in frames),
+            "seq": _numbers(pa.int64(), (c.seqs for c in frames)),
+            "prev": _numbers(pa.int64(), (c.prevs for c in frames)),
+            "time": _times(c.times for c in frames),
             "topic": pa.array(list(chain.from_iterable(c.topics for c in frames)), pa.string()),
             "headers": _headers(frames),
-            "payload": _binary((c.payload_sizes for c in frames), (memoryview(c.body)[c.payloads_at] for c in frames)),
+            "payload": _binary([c.payload_values() for c in frames]),
         }
         if self._has_appeared:
             columns["appeared"] = _numbers(pa.uint8(), (c.appeared for c in frames)).cast(pa.bool_())
@@ -74,16 +73,15 @@ def _offsets(sizes: Iterable[Any]) -> Any:
     return pc.cumulative_sum_checked(_numbers(pa.int32(), [bytes(4), *sizes]))
 
 
-def _binary(sizes: Iterable[Any], parts: Iterable[memoryview]) -> Any:
-    offsets = _offsets(sizes)
-    return _array(pa.binary(), len(offsets) - 1, offsets.buffers()[1], pa.py_buffer(b"".join(parts)))
+def _binary(parts: list[Values]) -> Any:
+    offsets = _offsets(part.sizes for part in parts)
+    return _array(pa.binary(), len(offsets) - 1, offsets.buffers()[1], pa.py_buffer(b"".join(p.data for p in parts)))
 
 
 def _headers(frames: list[Columns]) -> Any:
-    counts = (c.header_counts if c.has_headers else bytes(4 * len(c.seqs)) for c in frames)
-    some = [c for c in frames if c.has_headers]
-    sizes = (integers("I", c.body[c.field_sizes_at]) for c in some)
-    fields = _binary(sizes, (memoryview(c.body)[c.fields_at] for c in some))
+    headers = [c.header_values() if c.has_headers else (bytes(4 * len(c.seqs)), None) for c in frames]
+    counts = (numbers for numbers, _ in headers)
+    fields = _binary([values for _, values in headers if values])
 
     is_key = _array(pa.bool_(), len(fields), pa.py_buffer(b"\x55" * (len(fields) // 8 + 1)))  # every other bit
     keys, values = fields.filter(is_key), fields.filter(pc.invert(is_key))

@@ -76,7 +76,7 @@ class Subscription(_subscription.Subscription):
         """
         with self._building_table() as builder:
             while batch := self.next_batch():
-                builder.add(batch)
+                builder.add(batch._columns, batch._first)
             return builder.table()
 
     def catch_up(self, timeout: float) -> None:
