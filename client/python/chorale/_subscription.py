@@ -13,7 +13,7 @@ from . import _errors as errors
 from ._batches import Batch
 from ._catchup import Barrier, Wake
 from ._io import Step, Steps, Wait
-from ._subscribe import Event, Source
+from ._subscribe import UNPACKING, Event, Source
 from ._types import Delivery, Position
 
 if TYPE_CHECKING:
@@ -191,7 +191,7 @@ class Subscription:
                 raise
             self._steps = steps
             self._source.cluster.log()
-            if isinstance(step, Wait) and not current.next and time.monotonic() >= until:
+            if isinstance(step, Wait) and step is not UNPACKING and not current.next and time.monotonic() >= until:
                 raise TimeoutError("no message has arrived")
             if step is None and not self._source.closed:  # after a failover, the end can come first
                 self._go_live()

@@ -152,7 +152,7 @@ class _Hidden:
     __slots__ = "_after", "_field_sizes"
     if TYPE_CHECKING:
         _after: After | None
-        _field_sizes: bytes  # see _headers_of
+        _field_sizes: bytes | None  # see _headers_of
 
 
 @dataclass(frozen=True, slots=True)
@@ -225,14 +225,19 @@ def _time_of(message: Delivery) -> datetime:
 
 
 def _headers_of(message: Delivery) -> Headers:
-    raw: Headers | bytes = raw_headers.__get__(message)  # keys and values in turn, whose lengths are in _field_sizes
+    raw: Headers | bytes = raw_headers.__get__(message)  # keys and values in turn
     if not isinstance(raw, bytes):
         return raw
 
-    sizes = integers("I", message._field_sizes)
-    if sum(sizes) != len(raw):  # only the total of the batch was checked
-        raise ViolationError(f"the node has sent malformed headers for seq {message.seq}")
-    parts, pairs = map(BytesIO(raw).read, sizes), []
+    if message._field_sizes is None:  # a packed batch has each length before its key or value
+        parts = iter([raw[at] for at in header_fields(raw)])
+    else:
+        sizes = integers("I", message._field_sizes)
+        if sum(sizes) != len(raw):  # only the total of the batch was checked
+            raise ViolationError(f"the node has sent malformed headers for seq {message.seq}")
+        parts = map(BytesIO(raw).read, sizes)
+
+    pairs = []
     for key in parts:
         pairs.append(tuple.__new__(Header, (key.decode("utf-8", "surrogateescape"), next(parts))))
     raw_headers.__set__(message, headers := Headers(pairs))
@@ -243,7 +248,21 @@ setattr(Delivery, "time", property(_time_of, raw_time.__set__))
 setattr(Delivery, "headers", property(_headers_of, raw_headers.__set__))
 
 
-def integers(kind: str, data: bytes) -> "array[int]":
+def header_fields(encoded: bytes) -> list[slice]:
+    """Return where the keys and values are in the headers of a record. Raise ValueError or IndexError on damage."""
+    fields, at, end = [], 0, len(encoded)
+    while at < end:
+        size, shift = encoded[at], 7
+        while size >> shift and shift < 21:  # a uvarint's flag for one more byte is where that byte belongs
+            at += 1
+            size, shift = size + ((encoded[at] - 1) << shift), shift + 7
+        fields.append(slice(at + 1, at := at + 1 + size))
+    if at != end or len(fields) % 2:
+        raise ValueError("the headers of a message are malformed")
+    return fields
+
+
+def integers(kind: str, data: bytes | bytearray) -> "array[int]":
     """Decode little-endian integers. The kind is a type code of the module array."""
     column = array(kind, data)
     if sys.byteorder == "big":

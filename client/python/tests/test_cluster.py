@@ -113,6 +113,22 @@ class ClusterTest(unittest.TestCase):
                     self.assertEqual(list(subscription), c.load("reuse").messages)
         self.assertLess(sockets.call_count, 5)  # a failover needs one
 
+    def test_packed_batches(self):
+        headers = (), {"k": "v"}, {"k": "long" * 100, "e": ""}
+        sent = [Message(f"packed/{i % 50}", b"%d" % i * 20, headers=headers[i % 3]) for i in range(5000)]
+        self.client.publish_many(sent)
+
+        with mock.patch("chorale._frames.ACCEPT", "application/vnd.chorale.frames; layout=columns"):
+            want = list(self.client.subscribe("packed/**", until_tip=True))
+        with mock.patch("chorale._frames.decompress", wraps=chorale._frames.decompress) as decompress:
+            got = list(self.client.subscribe("packed/**", until_tip=True, compress=True))
+        decompress.assert_called()
+        self.assertEqual([m.payload for m in got], [m.payload for m in sent])
+        self.assertEqual(got, want)
+
+        resumed = self.client.subscribe(start=chorale.resume(got[2500].position), until_tip=True, compress=True)
+        self.assertEqual(list(resumed), want[2501:])
+
     def test_values(self):
         p, topic = self.client.publisher(), "values/../ü ?%+#"
         self.assertIsNone(self.client.get(topic))

@@ -200,7 +200,14 @@ class FramesTest(unittest.TestCase):
             self.assertRaises(Broken, self.decode, damaged)
 
     def test_malformed_frames(self):
-        for data in frame(4, b"{}"), frame(1, b"[]"), frame(3, b""), frame(3, b"", 1 << 26), encode(batch()):
+        for data in (
+            frame(5, b"{}"),
+            frame(4, b"{}"),
+            frame(1, b"[]"),
+            frame(3, b""),
+            frame(3, b"", 1 << 26),
+            encode(batch()),
+        ):
             self.assertRaises(Broken, self.decode, data)
 
     def test_errors_name_their_cause(self):
