@@ -91,7 +91,7 @@ type cluster struct {
 	fetchDelay atomic.Int64 // the extra time that a node needs to fetch a file, in ns
 	damaged    sync.Map     // names of the data files that were damaged on one machine
 	boots      atomic.Int64 // counts the starts of processes
-	withBlocks atomic.Int64 // counts the packed batches with blocks during the storm
+	withBlocks atomic.Int64 // counts the packed batches with blocks
 
 	transferDrill atomic.Pointer[transferDrill] // nil unless one waits for its step
 

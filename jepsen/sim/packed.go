@@ -22,7 +22,7 @@ import (
 // client takes only the bodies that the columns list. So no reader would notice a deleted, expired or forbidden message
 // inside a block. The simulation therefore decodes each batch by itself, and accounts for all its bytes.
 
-// During the storm, one in loseEvery batches with blocks is lost with its stream, beginning with the first.
+// In the main cluster, one in loseEvery batches with blocks is lost with its stream, beginning with the first.
 const loseEvery = 5
 
 // packedBatch is a packed batch that has reached a client.
@@ -92,7 +92,7 @@ func (s *tapped) RecvMsg(m any) error {
 	s.scanned = f.ScannedSeq
 
 	// A simulated batch is on the network for a millisecond, so other faults rarely hit one.
-	if hasBlocks && s.c.storming() && s.c.withBlocks.Add(1)%loseEvery == 1 {
+	if hasBlocks && s.c.site == mainSite && s.c.withBlocks.Add(1)%loseEvery == 1 {
 		f.Release()
 		s.c.saw("a stream broke within a packed batch")
 		return status.Error(codes.Unavailable, "the simulation has interrupted the stream")
