@@ -7,8 +7,9 @@ checked in short steps, between which an event loop can run other tasks, and the
 import struct
 from array import array
 from collections.abc import Generator, Iterable, Iterator
+from functools import cached_property
 from io import BytesIO
-from itertools import chain, compress, groupby, islice, pairwise, repeat
+from itertools import chain, compress, groupby, pairwise, repeat
 
 from ._columns import Columns, Values, pick
 from ._types import After, header_fields, integers
@@ -78,9 +79,10 @@ def portions(
             yield None
 
     step = max(count * _PORTION_BYTES // len(content), 1)
-    for section in sections:
-        for first in range(0, len(section.seqs), step):
-            has_more = section is not sections[-1] or first + step < len(section.seqs)
+    while sections:
+        section = sections.pop(0)
+        for first in range(0, len(section.topics), step):
+            has_more = bool(sections) or first + step < len(section.topics)
             yield _Portion(section, slice(first, first + step), after), has_more
             yield None  # the program takes this portion before the next one is created
 
@@ -116,26 +118,31 @@ class _Section:
     def __init__(
         self, content: bytes, count: int, part: slice, names: dict[int, str], appeared: bytes, room: int
     ) -> None:
-        zeros = bytes(part.stop - part.start)
-        planes = iter(range(part.start, _COLUMNS_BYTES * count, count))
+        self.content, self.appeared, self._count, self._part = content, appeared, count, part
+        self.topics = pick(names, integers("I", self._column(24, 4)))
 
-        def column(width: int) -> bytearray:
-            """Join the next column, which has a plane for each byte of its numbers."""
-            joined = bytearray(width * len(zeros))
-            for k, at in enumerate(islice(planes, width)):
-                if not content.startswith(zeros, at):
-                    joined[k::width] = content[at : at + len(zeros)]
-            return joined
-
-        self.content, self.appeared = content, appeared
-        self.seqs, self.prevs, self.times = integers("Q", column(8)), integers("Q", column(8)), integers("q", column(8))
-        self.topics = pick(names, integers("I", column(4)))
-
-        offsets, lengths = column(4), column(4)
+        offsets, lengths = self._column(28, 4), self._column(32, 4)
         self.bodies_bytes = sum(integers("I", lengths))
         if self.bodies_bytes > room:  # bodies that overlap could take far more memory than the content
             raise ValueError("its bodies are longer than its content")
-        self._split_bodies(_Lanes(len(zeros)), int.from_bytes(offsets, "little"), int.from_bytes(lengths, "little"))
+        self._split_bodies(
+            _Lanes(len(self.topics)), int.from_bytes(offsets, "little"), int.from_bytes(lengths, "little")
+        )
+
+    @cached_property
+    def heads(self) -> tuple[array[int], array[int], array[int]]:
+        """The seqs, prevs and times. They need no check, so they take memory only while this section is handed on."""
+        return integers("Q", self._column(0, 8)), integers("Q", self._column(8, 8)), integers("q", self._column(16, 8))
+
+    def _column(self, first_plane: int, width: int) -> bytearray:
+        """Join a column, which has a plane for each byte of its numbers."""
+        zeros = bytes(self._part.stop - self._part.start)
+        joined = bytearray(width * len(zeros))
+        for k in range(width):
+            at = (first_plane + k) * self._count + self._part.start
+            if not self.content.startswith(zeros, at):
+                joined[k::width] = self.content[at : at + len(zeros)]
+        return joined
 
     def _split_bodies(self, lanes: _Lanes, offsets: int, lengths: int) -> None:
         """Find the headers and the payload in each body, and check them."""
@@ -177,8 +184,8 @@ def _check_headers(encoded: list[bytes]) -> None:
         group = list(same_size)
         joined, sample = b"".join(group), group[0]
         fields = header_fields(sample)
-        lengths_at = (at for a, b in pairwise([slice(0), *fields]) for at in range(a.stop, b.start))
-        if any(joined[at::size] != sample[at : at + 1] * len(group) for at in lengths_at):
+        lengths_at = [at for a, b in pairwise([slice(0), *fields]) for at in range(a.stop, b.start)]
+        if [joined[at::size] for at in lengths_at] != [sample[at : at + 1] * len(group) for at in lengths_at]:
             for headers in set(group):
                 header_fields(headers)
 
@@ -193,9 +200,9 @@ class _Portion(Columns):
     """Messages of a packed batch. They have their own bytes, so a program that keeps them doesn't keep the content."""
 
     def __init__(self, section: _Section, part: slice, after: After | None) -> None:
-        self.seqs, self.prevs, self.times = section.seqs[part], section.prevs[part], section.times[part]
+        self.seqs, self.prevs, self.times = [column[part] for column in section.heads]
         self.topics, self.appeared, self.after = section.topics[part], section.appeared[part], after
-        self.size = len(self.seqs) * (_COLUMNS_BYTES + section.bodies_bytes // len(section.seqs))
+        self.size = len(self.seqs) * (_COLUMNS_BYTES + section.bodies_bytes // len(section.topics))
 
         self._payload_sizes = section.payload_sizes[part]
         self._payloads = _read(section.content, section.payloads_at[part], self._payload_sizes)
