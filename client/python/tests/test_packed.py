@@ -170,12 +170,15 @@ class ReadTest(unittest.TestCase):
         self.assertEqual([m.payload for m, _, _ in got], [r[2] for r in RECORDS])
         self.assertIn("packed=zstd", self.script.sent("Accept")[0])
 
-    def test_batches_are_portions_and_need_no_wait(self):
+    def test_batches_are_portions(self):
         with mock.patch("chorale._packed._PORTION_BYTES", 6500):
-            s = self.read()
-            got = [s.next_batch()] + [s.next_batch(timeout=0) for _ in range(4)]
+            got = list(self.read().batches())
         self.assertEqual([b.seqs for b in got], [[1, 2], [3], [4, 5], [6], [9]])
         self.assertEqual([b.position.seq for b in got], [2, 3, 5, 6, 9])
+
+    def test_no_timeout_while_a_batch_is_unpacked(self):
+        s = self.read()  # the batch has arrived together with the first event
+        self.assertEqual(s.next(timeout=0).seq, 1)
 
     def test_diff(self):
         appeared = b"\0\1\0\0\1\1\0"
