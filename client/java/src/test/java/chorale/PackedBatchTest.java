@@ -114,13 +114,14 @@ class PackedBatchTest {
     }
 
     @Test
-    void asksOnlyIfZstdWorksWithoutAWarning() throws Exception {
+    void asksUnlessZstdIsMissingOrHasFailedToLoad() throws Exception {
         String all = System.getProperty("java.class.path");
         String allow = "--enable-native-access=ALL-UNNAMED";
         assertEquals("true true", output(all, allow));
         assertEquals("true false", output(all, allow, "-DZstdNativePath=/missing"));
         assertEquals("false", output(all.replace("zstd-jni", "missing"), allow));
-        assertEquals("false", output(all));
+        assertEquals("true false", output(all, "--illegal-native-access=deny"));
+        assertTrue(output(all).startsWith("true"));
     }
 
     @Test
