@@ -28,13 +28,13 @@ const maxNamesBytes, nameHeadBytes = 8 << 20, 16
 func (d *sender) send(frame *api.Frame) error {
 	// In a new view of the topic table, an ID can stand for another topic, so the client must drop its names. It must
 	// also do so when it has too many, which bounds the memory of both sides.
-	if v := d.sub.Topics(); v != d.topics || d.named.full(d.recovering) {
+	if v := d.sub.Topics(); v != d.topics || d.named.full(d.recovering) || d.exceedsVerifiedNames() {
 		d.named.reset(frame)
 		d.topics = v
 	}
 
 	namesBytes := d.prefetchNames(frame.RecordBytes())
-	if frame.Blocks != nil && namesBytes > mostWindowNamesBytes {
+	if frame.Blocks != nil && namesBytes > mostWindowNamesBytes && d.hasTooManyNames(frame) {
 		return d.sendInParts(frame)
 	}
 	if err := d.addTopics(frame, namesBytes > 0); err != nil {
@@ -112,6 +112,7 @@ func (d *sender) addName(frame *api.Frame, room *int, l message.Link, extraBytes
 	name := d.topics.Name(l.Topic)
 	err := d.reserve(frame, room, extraBytes+len(name)+nameHeadBytes)
 	frame.AddTopic(l.Topic, name)
+	d.named.text += len(name)
 	return err
 }
 

@@ -21,7 +21,7 @@ func (n *Node) readForAnswer(
 	ctx context.Context, c Client, q *api.SubscribeRequest, take func(*api.ReadResponse) error,
 ) error {
 	subscribe := func(ctx context.Context, q *api.SubscribeRequest, send func(*api.Frame) error) error {
-		return n.frames(ctx, c, q, waitsBriefly, send)
+		return n.frames(ctx, c, q, manner{patience: waitsBriefly, verifiedHere: true}, send)
 	}
 	r := reader{node: n, client: c, send: decoding(c.Budget(), q.Text, take)}
 	return r.run(ctx, subscribe, q, MinBatchBytes)

@@ -40,8 +40,8 @@ type MeteredRead struct {
 	uncount   func()      // ends the count as a subscription; nil if no quota applies
 	stopEarly func() bool // keeps the end of the context from calling uncount
 
-	patience patience
-	deposit  int64 // what Wait has paid since the last Charge
+	manner
+	deposit int64 // what Wait has paid since the last Charge
 
 	reader *budget.Reader // nil unless the read is for a slot of a member
 	// throttled names the quota that holds the read back, or is "".
@@ -52,6 +52,12 @@ type MeteredRead struct {
 	recovery *admission.Task
 	// searched has the results of the predicate, for all pages of a backward read.
 	searched where.Results
+}
+
+// manner is how a kind of call reads.
+type manner struct {
+	patience     patience
+	verifiedHere bool // the node verifies the frames, instead of the client
 }
 
 // patience says how long a read may wait for its quotas.

@@ -31,6 +31,7 @@ type namedTopics struct {
 	limits   idmap.Limits // on the number of topics in the set
 	after    uint64       // the subscription delivers all messages after this seq
 	returned int          // how many topics of the set had been in it before a reset, too
+	text     int          // the total length of the names
 }
 
 // newNamedTopics returns an empty set. The request's MaxTopics is the hard limit. Without it, the set never grows
@@ -63,9 +64,20 @@ func (n *namedTopics) full(catchingUp bool) bool {
 	return n.limits.Full(n.Len(), n.returned) || n.Bytes() > maxNamedBytes
 }
 
+// exceedsVerifiedNames reports whether a read over HTTP must reset its names before it reaches packedBatchTopics. The
+// node has its verifier, so all such recoveries together get only a part of the node's memory for more names.
+func (d *sender) exceedsVerifiedNames() bool {
+	if !d.metered.verifiedHere || d.named.Len() < batchTopics {
+		return false
+	}
+	const topicBytes, mostTextBytes = 128, 4 << 20 // on the node, and in the client
+	own := d.call.ShareBytes() / 2 / max(d.node.withBatches.Load(), 1)
+	return int64(d.named.Len())*topicBytes > own || d.named.text > mostTextBytes
+}
+
 // reset empties the set, and tells the client so in a frame.
 func (n *namedTopics) reset(frame *api.Frame) {
 	n.Set = idmap.Set{}
-	n.returned = 0
+	n.returned, n.text = 0, 0
 	frame.TopicsReset = uint32(n.limits.Soft)
 }

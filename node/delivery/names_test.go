@@ -209,3 +209,27 @@ func TestReadAcrossResets(t *testing.T) {
 		t.Fatal(err)
 	}
 }
+
+// A read over HTTP keeps many names only while few others recover, and while the names are short.
+func TestVerifiedNamesDependOnTheCrowd(t *testing.T) {
+	for _, c := range []struct {
+		names, text, crowd int
+		verifiedHere, want bool
+	}{
+		{100_000, 2 << 20, 10, true, false},
+		{100_000, 2 << 20, 11, true, true},
+		{100_000, 5 << 20, 1, true, true},
+		{100_000, 5 << 20, 11, false, false},
+		{batchTopics - 1, 5 << 20, 1000, true, false},
+	} {
+		d := sender{node: new(Node), metered: &MeteredRead{manner: manner{verifiedHere: c.verifiedHere}}}
+		d.node.withBatches.Store(int64(c.crowd))
+		d.named.text = c.text
+		for id := range c.names {
+			d.named.add(uint32(id), 0)
+		}
+		if got := d.exceedsVerifiedNames(); got != c.want {
+			t.Errorf("%+v: got %t", c, got)
+		}
+	}
+}

@@ -22,12 +22,12 @@ import (
 
 // Subscribe sends the frames of a subscription until it ends. A frame is valid until send returns.
 func (n *Node) Subscribe(ctx context.Context, c Client, q *api.SubscribeRequest, send func(*api.Frame) error) error {
-	return n.frames(ctx, c, q, waitsLong, packingFrames(q, send))
+	return n.frames(ctx, c, q, manner{patience: waitsLong}, packingFrames(q, send))
 }
 
 // frames is like Subscribe, but packs nothing. With q.AcceptPacked, its frames can have stubs.
 func (n *Node) frames(
-	ctx context.Context, c Client, q *api.SubscribeRequest, p patience, send func(*api.Frame) error,
+	ctx context.Context, c Client, q *api.SubscribeRequest, m manner, send func(*api.Frame) error,
 ) error {
 	ctx, cancel := n.whileAlive(ctx)
 	defer cancel()
@@ -37,7 +37,7 @@ func (n *Node) frames(
 		return err
 	}
 	defer metered.Release()
-	metered.patience = p
+	metered.manner = m
 	return n.subscribe(ctx, metered, q, send)
 }
 

@@ -2,6 +2,7 @@ package delivery
 
 import (
 	"chorale/api"
+	"chorale/internal/idmap"
 	"chorale/internal/message"
 	"chorale/internal/packed"
 	"chorale/node/transport/compression"
@@ -72,6 +73,18 @@ func packingFrames(q *api.SubscribeRequest, send func(*api.Frame) error) func(*a
 		}
 		return send(f)
 	}
+}
+
+// hasTooManyNames reports whether the names that the client lacks for a frame exceed mostWindowNamesBytes.
+func (d *sender) hasTooManyNames(frame *api.Frame) bool {
+	var counted idmap.Set
+	bytes := 0
+	for r := range message.Records(frame.RecordBytes()) {
+		if !d.named.Has(r.Topic()) && counted.Add(r.Topic()) {
+			bytes += len(d.topics.Name(r.Topic())) + nameHeadBytes
+		}
+	}
+	return bytes > mostWindowNamesBytes
 }
 
 // sendInParts sends a frame with stubs as frames of the usual size. Their blocks then have to be decompressed.

@@ -33,14 +33,14 @@ func TestQuotaAllowsOneTurn(t *testing.T) {
 		latest      bool
 		least, most int // messages; a frame has one, and a window several
 	}{
-		{"local files", local, false, 2, 3},
+		{"local files", local, false, 2, 6},
 		{"cold files", cold, false, 2, 8},
 		{"the first read only finds the values at a past seq", local, true, 0, 0},
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			r := newRigOn(t, c.start(t))
 			payload := string(make([]byte, 40<<10))
-			for range 9 { // too much for a direct read, which would be one window
+			for range 9 { // too much for one window
 				r.Publish(payload, "wanted")
 			}
 			for range 40 { // these push the others out of the tip

@@ -97,12 +97,19 @@ func (k *Call) TryReserveSpare(bytes int64) bool {
 	return true
 }
 
+// ShareBytes returns how many bytes a tenant may have unsent. Other optional memory can scale with it.
+func (k *Call) ShareBytes() int64 {
+	if k == nil {
+		return maxShareBytes
+	}
+	return k.conn.budget.limits.bufferBytes()
+}
+
 // Unreserve ends the call's reservation, if it has one.
 func (k *Call) Unreserve() {
 	if k != nil {
 		k.conn.mu.Lock()
 		defer k.conn.mu.Unlock()
-		k.spare = false
 		k.setReserved(0)
 	}
 }
@@ -138,6 +145,7 @@ func (k *Call) noteResponse(bytes int64) {
 // produced counts a response in place of the reservation.
 func (k *Call) produced(bytes int64) {
 	k.noteResponse(bytes)
+	k.spare = k.spare && bytes <= smallBytes // keep-alives can come first
 	k.add(charges{total: bytes, unsent: bytes})
 	k.setReserved(0)
 }
