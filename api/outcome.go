@@ -55,7 +55,7 @@ const OutageKey = "object_store_down"
 // ReasonPolicyChanged means that a retention policy has changed after the version in the request.
 const ReasonPolicyChanged = "POLICY_CHANGED"
 
-// ReasonNoStream means that CatchUp can't reach the stream of a subscription, which is about to reconnect or has ended.
+// ReasonNoStream means that CatchUp must be repeated. The subscription's stream is far behind, or can't be reached.
 const ReasonNoStream = "NO_STREAM"
 
 // ReasonLastCopy means that a stopped node isn't removed, because it may have the last copy of a file.

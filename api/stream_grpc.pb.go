@@ -60,7 +60,7 @@ type StreamClient interface {
 	// CatchUp is a read barrier for an open subscription without an end. It returns the seq at which the stream ends, and
 	// the subscription sends its position as soon as it gets there. Any node accepts the call, but the subscription's
 	// node must reach the leader, even with allow_stale. The code is NOT_FOUND with the reason NO_STREAM if the stream
-	// has ended, or its node can't be reached: repeat the call with the ID of the next stream.
+	// has ended or is far behind, or its node can't be reached: repeat the call with the ID of the newest stream.
 	CatchUp(ctx context.Context, in *CatchUpRequest, opts ...grpc.CallOption) (*CatchUpResponse, error)
 	// Explain estimates what a subscription would read and deliver on this node, without reading messages from files. The
 	// responses list ranges of messages in seq order, and the last response has the total. The error codes are the same
@@ -246,7 +246,7 @@ type StreamServer interface {
 	// CatchUp is a read barrier for an open subscription without an end. It returns the seq at which the stream ends, and
 	// the subscription sends its position as soon as it gets there. Any node accepts the call, but the subscription's
 	// node must reach the leader, even with allow_stale. The code is NOT_FOUND with the reason NO_STREAM if the stream
-	// has ended, or its node can't be reached: repeat the call with the ID of the next stream.
+	// has ended or is far behind, or its node can't be reached: repeat the call with the ID of the newest stream.
 	CatchUp(context.Context, *CatchUpRequest) (*CatchUpResponse, error)
 	// Explain estimates what a subscription would read and deliver on this node, without reading messages from files. The
 	// responses list ranges of messages in seq order, and the last response has the total. The error codes are the same

@@ -1,19 +1,57 @@
 package delivery
 
 import (
+	"cmp"
 	"context"
+	"errors"
 	"strconv"
 	"strings"
 	"time"
 
+	"chorale/internal/wait"
 	"chorale/node/monitor"
 )
 
 // This file makes a catch-up fast. The caller of CatchUp learns the seq at which the stream ends, and waits until its
 // subscription's position has reached that seq. But the messages of other topics don't wake a subscription, so the
 // position would only arrive with the next keep-alive. CatchUp therefore leaves the seq as a target for the sender.
+
+// catchUpWait is how long CatchUp waits for the sender. A node that has forwarded the call waits twice as long.
+const catchUpWait = time.Second
+
+// ErrBehind means that the caller of CatchUp must ask again, because the subscription is far behind.
+var ErrBehind = errors.New("the subscription is behind")
+
+// CatchUp returns the position at which a subscription reflects all that was acknowledged before the call.
 //
-// The client relies only on its position. So a mistake here can delay a catch-up, but can't make it return too early.
+// The end of the stream isn't always enough. Say it is 50, and the sender has yet to read seq 10. Now seq 60 replaces
+// or deletes that message. At position 50, the client would have neither, and so an older state than the one that was
+// acknowledged. So CatchUp waits until the sender has passed the end, and moves the end past such removals.
+//
+// If that takes long, a subscription to topics with KeepLast gets ErrBehind, because replacements are routine there.
+// The others get the end, so that a loop that is always some seconds behind can still catch up.
+func (n *Node) CatchUp(ctx context.Context, sub *monitor.Subscription) (uint64, error) {
+	limited := wait.WithDeadline(ctx, time.Now().Add(catchUpWait))
+	defer limited.Stop()
+
+	end, err := n.Replica.ClusterEnd(ctx)
+	if err != nil {
+		return 0, err
+	}
+
+	for {
+		sub.Target.Raise(end)
+		removal, passed := sub.Target.Await(limited, end)
+		switch {
+		case removal > end:
+			end = removal
+		case !passed && n.Replica.State().TrimPoints().PerTopic().Bounds().DeletesAfter(0, sub.Filters):
+			return 0, cmp.Or(ctx.Err(), ErrBehind)
+		default:
+			return end, ctx.Err()
+		}
+	}
+}
 
 // ParseSubscriptionID splits api.Opened.SubscriptionId into the ID in Node.Subscriptions, and the ID of the node.
 func ParseSubscriptionID(text string) (id uint64, node string, ok bool) {

@@ -94,5 +94,6 @@ func (d *sender) sendProgress() error {
 
 func (d *sender) noteSent(position uint64) {
 	d.sent = position
+	d.progress.Target.Pass(position, max(d.asOf, d.sub.LastDeletion()))
 	d.due, d.keepAliveMillis = NextKeepAlive(d.node.Metrics.Subscriptions.Load(), d.maxKeepAliveMillis)
 }

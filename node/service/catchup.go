@@ -2,6 +2,7 @@ package service
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 
@@ -36,11 +37,12 @@ func (s *Caller) catchUpSubscription(ctx context.Context, q *api.CatchUpRequest)
 		return nil, fmt.Errorf("%w: a subscription with an end can't catch up: read it to its end", replica.ErrInvalid)
 	}
 
-	end, err := s.replica.ClusterEnd(ctx)
-	if err != nil {
+	end, err := s.delivery.CatchUp(ctx, sub)
+	if errors.Is(err, delivery.ErrBehind) { // clients repeat the call after this reason, and don't blame the node
+		return nil, newError(NotFound, api.ReasonNoStream, err.Error()+": try again", nil)
+	} else if err != nil {
 		return nil, err
 	}
-	sub.Target.Raise(end)
 	return &api.CatchUpResponse{Seq: end}, nil
 }
 
