@@ -266,24 +266,28 @@ func TestUserTokenGetsBlocksOnlyIfItAsks(t *testing.T) {
 	}
 }
 
-// Packed responses may fill only half of a tenant's share. The other half keeps its other readers going.
+// Unsent blocks have an allowance of their own. When that is used up, the tenant's readers go on with records.
 func TestTenantWithSlowReadersGetsRecords(t *testing.T) {
 	t.Parallel()
-	const size, halfShare = 900 << 10, rigBytes / 4 / 2
 	r := newRig(t, true)
 	r.PublishToFile(servicetest.TenTopics)
-	r.Publish(strings.Repeat("x", size), "large")
 
 	slow, stopSlow := context.WithCancel(t.Context())
 	defer stopSlow()
-	conn := r.dialSmallWindow()
-	for r.budget.Status().UnsentBytes < halfShare+size {
-		must.Get(getWithoutReading(slow, conn, "large").Header())
-	}
+	for getsBlocks, stalled := true, 0; getsBlocks; stalled += 50 {
+		if stalled > 1000 {
+			t.Fatalf("%d readers have stalled, and another one still gets blocks", stalled)
+		}
+		streams := api.NewStreamClient(r.dialSmallWindow())
+		for range 50 {
+			must.Get(streams.Subscribe(slow, &api.SubscribeRequest{Filters: []string{"**"}, AcceptPacked: true}))
+		}
 
-	events, tap := r.events(t.Context(), client.SubscribeOptions{})
-	if len(events) < fileMessages || tap.batches.Load() > 0 {
-		t.Errorf("got %d events and %d packed batches", len(events), tap.batches.Load())
+		events, tap := r.events(t.Context(), client.SubscribeOptions{})
+		if len(events) < fileMessages {
+			t.Fatalf("got %d events", len(events))
+		}
+		getsBlocks = tap.batches.Load() > 0
 	}
 
 	ctx, cancel := context.WithTimeout(t.Context(), timeout)
@@ -294,8 +298,8 @@ func TestTenantWithSlowReadersGetsRecords(t *testing.T) {
 	}
 
 	stopSlow()
-	r.untilBudget("the share is free", func(s budget.Status) bool { return s.UnsentBytes < size })
-	if _, tap = r.events(t.Context(), client.SubscribeOptions{}); tap.blocks.Load() == 0 {
+	r.untilBudget("the share is free", func(s budget.Status) bool { return s.UnsentBytes < 1<<20 })
+	if _, tap := r.events(t.Context(), client.SubscribeOptions{}); tap.blocks.Load() == 0 {
 		t.Error("the tenant gets no blocks although its share is free")
 	}
 }

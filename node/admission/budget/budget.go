@@ -109,20 +109,25 @@ type Owner struct {
 
 // charges counts bytes of memory. The other fields are parts of total: responses that wait for the network (unsent),
 // responses that handlers are producing (reserved), and requests that no handler has taken yet (unread).
-type charges struct{ total, unsent, reserved, unread int64 }
+// The part of unsent and reserved that Call.TryReserveSpare has allowed is spare.
+type charges struct{ total, unsent, reserved, unread, spare int64 }
 
-func (c charges) negated() charges { return charges{-c.total, -c.unsent, -c.reserved, -c.unread} }
+func (c charges) negated() charges {
+	return charges{-c.total, -c.unsent, -c.reserved, -c.unread, -c.spare}
+}
 
 func (c *charges) add(d charges) {
 	c.total += d.total
 	c.unsent += d.unsent
 	c.reserved += d.reserved
 	c.unread += d.unread
+	c.spare += d.spare
 }
 
 // account is what a tenant holds, or all unauthenticated callers, or all other nodes.
 type account struct {
-	total, unsent atomic.Int64 // unsent includes what is reserved
+	total, unsent atomic.Int64 // unsent includes what is reserved, but not what is spare
+	spare         atomic.Int64
 	largest       atomic.Int64 // the bytes of the largest recent response; each sweep takes an eighth off
 
 	// Calls that wait in Reserve take turns. The one that has the permit waits for sentSignal.
@@ -162,7 +167,10 @@ func (b *Budget) book(a *account, d charges) {
 
 	b.charged.Add(d.total)
 	a.total.Add(d.total)
-	if unsent := d.unsent + d.reserved; unsent != 0 {
+	if d.spare != 0 {
+		a.spare.Add(d.spare)
+	}
+	if unsent := d.unsent + d.reserved - d.spare; unsent != 0 {
 		a.unsent.Add(unsent)
 		if unsent < 0 && a.waiting.Load() > 0 {
 			a.sentSignal.Notify()

@@ -17,6 +17,8 @@ import (
 	"time"
 
 	"github.com/hashicorp/go-hclog"
+	"chorale/internal/must"
+
 	"golang.org/x/net/http2"
 	"google.golang.org/grpc/credentials/insecure"
 	"pgregory.net/rapid"
@@ -432,6 +434,35 @@ func TestLargeResponsesAreReserved(t *testing.T) {
 			t.Errorf("%d handlers have started on responses of %d bytes, want %d", started, size, want)
 		}
 	}
+}
+
+// Stalled readers of spare responses make no call wait, and don't make the tenant short of room.
+func TestSpareResponsesHaveTheirOwnAllowance(t *testing.T) {
+	b := newBudget(100<<20, 100)
+	c := b.Add(&script{from: "10.0.0.1"})
+	stalled := 0
+	for k := call(c, owner(1, 1)); k.TryReserveSpare(1 << 20); k = call(c, owner(1, 1)) {
+		k.Sending(1 << 20)
+		k.Unreserve()
+		stalled++
+	}
+	must.Equal(t, stalled, 12) // half of a quarter
+
+	call(c, owner(1, 1)).Sending(400 << 10)
+	for range 40 {
+		k := call(c, owner(1, 1))
+		must.Equal(t, k.TryReserve(), true)
+		k.Sending(400 << 10)
+	}
+	for range shortStallSweeps + 2 {
+		b.Sweep()
+	}
+	must.Equal(t, b.Status().Closed[Stalled], 0)
+
+	other := call(b.Add(&script{from: "10.0.0.2"}), owner(2, 2))
+	must.Equal(t, other.TryReserveSpare(1<<20), true)
+	must.OK(t, other.ChargeMemory(25<<20))
+	must.Equal(t, other.TryReserveSpare(1<<20), false) // half of the node's memory is in use
 }
 
 // TestExpectedResponsesCount lets handlers learn of a large message, of which none has been sent yet.

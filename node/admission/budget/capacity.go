@@ -80,8 +80,9 @@ func (k *Call) Expect(bytes int64) {
 }
 
 // TryReserveSpare reserves memory for a large response that the handler can do without, because it could send small
-// ones instead. Such responses get only half of the tenant's share, so slow readers of them hold up nobody. They don't
-// raise what the tenant's other handlers reserve either.
+// ones instead. A tenant may have half as much again as its share in such responses, while the node has plenty of
+// memory. They count neither against the share nor as its largest response. So their slow readers make no call wait,
+// and cause no connection to be closed as stalled.
 func (k *Call) TryReserveSpare(bytes int64) bool {
 	if k == nil {
 		return true
@@ -89,12 +90,23 @@ func (k *Call) TryReserveSpare(bytes int64) bool {
 
 	k.conn.mu.Lock()
 	defer k.conn.mu.Unlock()
-	if k.conn.account.unsent.Load()+bytes > k.conn.budget.limits.bufferBytes()/2 {
+	b := k.conn.budget
+	if k.conn.account.spare.Load()+bytes > b.limits.bufferBytes()/2 || b.charged.Load() > b.limits.Bytes/2 {
 		return false
 	}
 	k.spare = true
-	k.setReserved(max(bytes, k.charged.reserved))
+	k.add(charges{total: bytes, reserved: bytes})
 	return true
+}
+
+// responseCopies returns how often an HTTP response counts. A spare one has no copies but those that its handler counts.
+func (k *Call) responseCopies() int64 {
+	k.conn.mu.Lock()
+	defer k.conn.mu.Unlock()
+	if k.spare {
+		return 1
+	}
+	return copies
 }
 
 // ShareBytes returns how many bytes a tenant may have unsent. Other optional memory can scale with it.
@@ -111,6 +123,7 @@ func (k *Call) Unreserve() {
 		k.conn.mu.Lock()
 		defer k.conn.mu.Unlock()
 		k.setReserved(0)
+		k.spare = k.spare && k.charged.unsent > 0
 	}
 }
 
@@ -145,7 +158,6 @@ func (k *Call) noteResponse(bytes int64) {
 // produced counts a response in place of the reservation.
 func (k *Call) produced(bytes int64) {
 	k.noteResponse(bytes)
-	k.spare = k.spare && bytes <= smallBytes // keep-alives can come first
 	k.add(charges{total: bytes, unsent: bytes})
 	k.setReserved(0)
 }
