@@ -87,7 +87,7 @@ func frameOf(m *SubscribeResponse) *Frame {
 func (f *Frame) response() *SubscribeResponse {
 	return &SubscribeResponse{
 		Opened: f.Opened, Topics: f.Topics, TrimPoints: f.TrimPoints, Records: bytes.Clone(f.RecordBytes()),
-		Packed: bytes.Clone(f.PackedBytes()),
+		Packed:     bytes.Clone(f.PackedBytes()),
 		ScannedSeq: f.ScannedSeq, TipSeq: f.TipSeq, Stale: f.Stale, Skipped: f.Skipped, Deleted: f.Deleted,
 		DeletedAsOf: f.DeletedAsOf, Epoch: f.Epoch, LastDeletion: f.LastDeletion, Throttled: f.Throttled,
 		Deletions: f.Deletions, TopicsReset: f.TopicsReset, Warning: f.Warning, KeepAliveMillis: f.KeepAliveMillis,
