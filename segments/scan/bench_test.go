@@ -3,7 +3,6 @@ package scan
 import (
 	"fmt"
 	"math/rand/v2"
-	"slices"
 	"testing"
 )
 
@@ -17,7 +16,7 @@ func BenchmarkOrder(b *testing.B) {
 		}
 		for name, order := range map[string]func(w *window){
 			"slots": func(w *window) { _ = w.orderBySlots(0, span-1) },
-			"sort":  func(w *window) { slices.Sort(w.refs) },
+			"sort":  func(w *window) { sortRefs(w.refs) },
 		} {
 			b.Run(fmt.Sprintf("1of%d/%s", share, name), func(b *testing.B) {
 				w := new(window)

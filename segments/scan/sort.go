@@ -58,6 +58,26 @@ func sortBlocks(blocks []extent, key func(extent) uint64) {
 	}
 }
 
+// sortRefs sorts the refs of a window.
+func sortRefs(refs []uint64) {
+	n := len(refs)
+	if n < 2*leastRadixSort {
+		slices.Sort(refs)
+		return
+	}
+
+	buffer := sortBuffers.Get().(*[]sortItem)
+	defer sortBuffers.Put(buffer)
+	*buffer = slices.Grow((*buffer)[:0], 2*n)
+	items := (*buffer)[:n]
+	for i, ref := range refs {
+		items[i] = sortItem{ref >> 32, int(uint32(ref))}
+	}
+	for i, x := range radixSort(items, (*buffer)[n:2*n]) {
+		refs[i] = x.key<<32 | uint64(uint32(x.index))
+	}
+}
+
 // radixSort sorts by one byte of the keys after the other, from the lowest. The result is items or spare, which must
 // have the same length.
 func radixSort(items, spare []sortItem) []sortItem {

@@ -161,7 +161,7 @@ func (w *window) free() {
 }
 
 // denseShare selects the sort algorithm. If at least 1/denseShare of a window's seqs are wanted, filling an array with
-// one slot per seq is faster than a comparison sort (see BenchmarkOrder).
+// one slot per seq is faster than sortRefs (see BenchmarkOrder).
 const denseShare = 16
 
 // order sorts w.refs by seq. All seqs must be in [start, end].
@@ -170,7 +170,7 @@ func (w *window) order(start, end uint32) error {
 		return nil
 	}
 	if len(w.refs)*denseShare < int(end-start) {
-		slices.Sort(w.refs)
+		sortRefs(w.refs)
 		return nil
 	}
 	return w.orderBySlots(start, end)
