@@ -16,7 +16,7 @@ import (
 func TestMalformedPackedBatchChangesTheNode(t *testing.T) {
 	encoder := must.Get(zstd.NewWriter(nil))
 	encoder.EncodeAll([]byte{0}, nil) // the first call makes a channel, which must not belong to a bubble
-	options := packed.Options{Encode: encoder.EncodeAll, Compress: true, Sums: true}
+	options := packed.Options{Compress: encoder.EncodeAll, Sums: true}
 
 	for name, spoil := range map[string]func([]byte) []byte{
 		"truncated":     func(b []byte) []byte { return b[:len(b)/2] },

@@ -15,10 +15,9 @@ const PaddingBytes = 4 << 10
 
 // Options says how Append packs.
 type Options struct {
-	// Encode appends a zstd frame with src to dst. It must be safe for concurrent use.
-	Encode func(src, dst []byte) []byte
-	// Compress applies Encode also to the bodies that aren't in a whole block. Otherwise they stay uncompressed.
-	Compress bool
+	// Compress, if not nil, is applied to the columns, and to the bodies that aren't in a whole block. It appends a zstd
+	// frame with src to dst, and must be safe for concurrent use.
+	Compress func(src, dst []byte) []byte
 	// Sums adds the checksums of the records, for a client that verifies them.
 	Sums bool
 }
@@ -61,7 +60,7 @@ func Append(dst, records []byte, blocks *message.Blocks, o Options) ([]byte, err
 	}
 	n := p.countUses(records, list)
 	looseAt := p.placeBlocks(list, n*columnsBytes)
-	if o.Compress {
+	if o.Compress != nil {
 		looseAt += resetBytes
 	}
 	if err := p.fillColumns(records, list, n, looseAt); err != nil {
@@ -167,7 +166,9 @@ func (p *packer) splice(s *splicer, list []message.Block, o Options) error {
 	size := len(p.columns[seqs]) * columnsBytes
 	p.planes = slices.Grow(p.planes[:0], size)[:size]
 	p.split(p.planes)
-	if err := p.addCompressed(s, p.planes, o); err != nil {
+	if o.Compress == nil {
+		s.addRuns(p.planes)
+	} else if err := p.addCompressed(s, p.planes, o); err != nil {
 		return err
 	}
 
@@ -177,7 +178,7 @@ func (p *packer) splice(s *splicer, list []message.Block, o Options) error {
 		}
 	}
 
-	if o.Compress && len(p.loose) > 0 {
+	if o.Compress != nil && len(p.loose) > 0 {
 		return p.addCompressed(s, p.loose, o)
 	}
 	s.addRaw(p.loose)
@@ -185,6 +186,6 @@ func (p *packer) splice(s *splicer, list []message.Block, o Options) error {
 }
 
 func (p *packer) addCompressed(s *splicer, content []byte, o Options) error {
-	p.zstd = o.Encode(content, p.zstd[:0])
+	p.zstd = o.Compress(content, p.zstd[:0])
 	return s.addFrame(p.zstd, len(content))
 }

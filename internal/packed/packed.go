@@ -5,7 +5,7 @@
 // and then their bodies in any order. Two of the columns say where each body is. So a client needs one call of a zstd
 // library and some slices, and knows nothing about the layout of files.
 //
-// The node compresses only the columns. It copies the bodies into the frame as the files have them; see splice.go.
+// The node copies the bodies into the frame as the files have them; see splice.go.
 package packed
 
 import (
@@ -51,7 +51,7 @@ func (c *columns) resize(n int) {
 }
 
 // The columns are split by byte, like Parquet's BYTE_STREAM_SPLIT: first the lowest bytes of all seqs, then the next
-// bytes, and so on. Most of these planes have only one value, which zstd removes at almost no cost.
+// bytes, and so on. Most of these planes have only one value, and take almost no room.
 
 // split writes the planes.
 func (c *columns) split(planes []byte) {

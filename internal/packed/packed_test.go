@@ -18,6 +18,13 @@ import (
 
 var testEncoder, _ = zstd.NewWriter(nil, zstd.WithEncoderLevel(zstd.SpeedFastest))
 
+func options(compress bool) Options {
+	if compress {
+		return Options{Compress: testEncoder.EncodeAll, Sums: true}
+	}
+	return Options{Sums: true}
+}
+
 func record(rng *rand.Rand, seq uint64, payload string) []byte {
 	body := append([]byte{0}, payload...)
 	r := make([]byte, message.Stride(message.HeadBytes+len(body)))
@@ -101,7 +108,7 @@ func TestRoundTrip(t *testing.T) {
 			t.Fatalf("seed %d: FullBytes is %d, want %d", seed, got, len(want))
 		}
 
-		o := Options{Encode: testEncoder.EncodeAll, Compress: rng.IntN(2) == 0, Sums: true}
+		o := options(rng.IntN(2) == 0)
 		batch, err := Append([]byte("head"), stubs, w.blocks, o)
 		must.OK(t, err)
 		batch = batch[len("head"):]
@@ -152,11 +159,32 @@ func TestSplicingRestoresRepeatOffsets(t *testing.T) {
 	}
 }
 
+func TestRunsTakeLittleRoom(t *testing.T) {
+	for seed := range uint64(100) {
+		rng := rand.New(rand.NewPCG(seed, 0))
+		var want []byte
+		most := 20
+		for range 1 + rng.IntN(30) {
+			n := rng.IntN(1 << rng.IntN(19))
+			want = append(want, bytes.Repeat([]byte{byte(rng.IntN(3))}, n)...)
+			most += min(n, 160) + 16
+		}
+
+		s := newSplicer(nil)
+		s.addRuns(want)
+		frame := s.finish()
+		got, err := decompress(nil, frame, s.size)
+		if err != nil || !bytes.Equal(got, want) || len(frame) > most {
+			t.Fatalf("seed %d: %d bytes became %d, and then %d: %v", seed, len(want), len(frame), len(got), err)
+		}
+	}
+}
+
 func TestLargeBodies(t *testing.T) {
 	rng := rand.New(rand.NewPCG(1, 0))
 	want := append(record(rng, 7, strings.Repeat("x", 3*maxBlockBytes+1)), record(rng, 8, "")...)
 	for _, compress := range []bool{false, true} {
-		batch, err := Append(nil, want, nil, Options{Encode: testEncoder.EncodeAll, Compress: compress, Sums: true})
+		batch, err := Append(nil, want, nil, options(compress))
 		must.OK(t, err)
 		if got, _ := takeAll(t, batch, 100); !bytes.Equal(got, want) || (len(batch) < 1000) != compress {
 			t.Errorf("compress %t: %d bytes of records became %d, and then %d", compress, len(want), len(batch), len(got))
@@ -176,7 +204,7 @@ func TestDamagedBlocksAreNotPacked(t *testing.T) {
 	} {
 		w := newWindow(rand.New(rand.NewPCG(1, 0)), 100, 1)
 		damage(&w)
-		_, err := Append(nil, bytes.Join(w.stubs, nil), w.blocks, Options{Encode: testEncoder.EncodeAll})
+		_, err := Append(nil, bytes.Join(w.stubs, nil), w.blocks, Options{})
 		if !errors.Is(err, message.ErrCorrupt) {
 			t.Errorf("%s: got %v", name, err)
 		}

@@ -55,10 +55,36 @@ func (s *splicer) addRaw(content []byte) {
 	s.size += len(content)
 	for len(content) > 0 {
 		n := min(len(content), maxBlockBytes)
-		s.out = append(s.out, byte(n<<3|rawType<<1), byte(n>>5), byte(n>>13))
-		s.out = append(s.out, content[:n]...)
+		s.addBlock(rawType, n, content[:n])
 		content = content[n:]
 	}
+}
+
+func (s *splicer) addBlock(kind, size int, bytes []byte) {
+	s.out = append(append(s.out, byte(size<<3|kind<<1), byte(size>>5), byte(size>>13)), bytes...)
+}
+
+// addRuns is like addRaw, but a long run of one byte takes only four. zstd's compressor would save about three bytes
+// more of a message's columns, for a sixth of all that the message costs the node.
+func (s *splicer) addRuns(content []byte) {
+	const leastRun, eachByte = 64, 0x0101010101010101
+	le, raw := binary.LittleEndian, 0 // where the bytes begin that aren't added yet
+	for at := 0; at+leastRun <= len(content); {
+		word, end := uint64(content[at])*eachByte, at
+		for end+8 <= min(len(content), at+maxBlockBytes) && le.Uint64(content[end:]) == word {
+			end += 8
+		}
+		if end-at < leastRun {
+			at = end + leastRun/4
+			continue
+		}
+
+		s.addRaw(content[raw:at])
+		s.addBlock(runType, end-at, content[at:at+1])
+		s.size += end - at
+		raw, at = end, end
+	}
+	s.addRaw(content[raw:])
 }
 
 // addFrame adds a frame whose content has the given size. Unless it is the first, resetBytes come before that content,

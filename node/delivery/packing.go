@@ -44,8 +44,12 @@ func (p packing) applies(records []byte) bool {
 
 // appendPacked appends records as a packed batch. The error is a *DamageError.
 func (p packing) appendPacked(dst, records []byte, sums bool) ([]byte, error) {
-	out, err := packed.Append(dst, records, p.blocks,
-		packed.Options{Encode: format.Compress, Compress: p.compress, Sums: sums})
+	o := packed.Options{Sums: sums}
+	if p.compress {
+		o.Compress = format.Compress
+	}
+
+	out, err := packed.Append(dst, records, p.blocks, o)
 	if err != nil {
 		return dst, wrongData(err.Error())
 	}
