@@ -16,8 +16,8 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/hashicorp/go-hclog"
 	"chorale/internal/must"
+	"github.com/hashicorp/go-hclog"
 
 	"golang.org/x/net/http2"
 	"google.golang.org/grpc/credentials/insecure"
