@@ -99,7 +99,7 @@ func (k *Call) TryReserveSpare(bytes int64) bool {
 	return true
 }
 
-// responseCopies returns how often an HTTP response counts. A spare one has no copies but those that its handler counts.
+// responseCopies returns how often an HTTP response counts. The handler of a spare one counts its copies itself.
 func (k *Call) responseCopies() int64 {
 	k.conn.mu.Lock()
 	defer k.conn.mu.Unlock()
