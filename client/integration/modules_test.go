@@ -17,6 +17,7 @@ var lightModules = []string{
 	"github.com/cockroachdb/datadriven",
 	"github.com/dustin/go-humanize",
 	"github.com/google/go-cmp",
+	"github.com/klauspost/compress",
 	"github.com/pmezard/go-difflib",
 	"github.com/xhit/go-str2duration/v2",
 	"go.uber.org/goleak",
