@@ -159,6 +159,16 @@ func TestSplicingRestoresRepeatOffsets(t *testing.T) {
 	}
 }
 
+func TestSplicingCopiesRuns(t *testing.T) {
+	want := []byte(strings.Repeat("a", 1000) + "bcd")
+	inner := newSplicer(nil)
+	inner.addRuns(want)
+
+	s := newSplicer(nil)
+	must.OK(t, s.addFrame(inner.finish(), len(want)))
+	must.Equal(t, must.Get(decompress(nil, s.finish(), s.size)), want)
+}
+
 func TestRunsTakeLittleRoom(t *testing.T) {
 	for seed := range uint64(100) {
 		rng := rand.New(rand.NewPCG(seed, 0))
@@ -195,6 +205,7 @@ func TestLargeBodies(t *testing.T) {
 func TestDamagedBlocksAreNotPacked(t *testing.T) {
 	for name, damage := range map[string]func(w *window){
 		"no frame":  func(w *window) { w.blocks.List[0].Bodies[0]++ },
+		"skippable": func(w *window) { w.blocks.List[0].Bodies = []byte("\x50\x2a\x4d\x18\x03\x00\x00\x00\x01\x00\x00") },
 		"cut short": func(w *window) { w.blocks.List[0].Bodies = w.blocks.List[0].Bodies[:40] },
 		"another body, in a block that isn't whole": func(w *window) {
 			b := &w.blocks.List[0]
