@@ -32,6 +32,7 @@ export const fake: Subscription = {
   position: "",
   seq: 0n,
   close() {},
+  async catchUp() {},
   async *[Symbol.asyncIterator]() {
     yield new Delivery({topic: "a", payload: "text"});
   },
