@@ -28,8 +28,7 @@ var ErrBehind = errors.New("the subscription is behind")
 // or deletes that message. At position 50, the client would have neither, and so an older state than the one that was
 // acknowledged. So CatchUp waits until the sender has passed the end, and moves the end past such removals.
 //
-// If that takes long, a subscription to topics with KeepLast gets ErrBehind, because replacements are routine there.
-// The others get the end, so that a loop that is always some seconds behind can still catch up.
+// If that takes long, the error is ErrBehind: an unread message may still be removed, so no position is known yet.
 func (n *Node) CatchUp(ctx context.Context, sub *monitor.Subscription) (uint64, error) {
 	limited := wait.WithDeadline(ctx, time.Now().Add(catchUpWait))
 	defer limited.Stop()
@@ -45,7 +44,7 @@ func (n *Node) CatchUp(ctx context.Context, sub *monitor.Subscription) (uint64, 
 		switch {
 		case removal > end:
 			end = removal
-		case !passed && n.Replica.State().TrimPoints().PerTopic().Bounds().DeletesAfter(0, sub.Filters):
+		case !passed:
 			return 0, cmp.Or(ctx.Err(), ErrBehind)
 		default:
 			return end, ctx.Err()

@@ -94,7 +94,7 @@ func TestCatchUpPassesRemovals(t *testing.T) {
 	}
 }
 
-// TestCatchUpFarBehind checks that only a subscription whose messages can be replaced must ask again.
+// TestCatchUpFarBehind checks that a subscription gets no position while its unread messages can still be removed.
 func TestCatchUpFarBehind(t *testing.T) {
 	t.Parallel()
 	r := newKeepingRig(t)
@@ -105,5 +105,7 @@ func TestCatchUpFarBehind(t *testing.T) {
 	if _, err := r.node.CatchUp(t.Context(), replaced); !errors.Is(err, ErrBehind) {
 		t.Errorf("with KeepLast: got %v", err)
 	}
-	must.Equal(t, must.Get(r.node.CatchUp(t.Context(), kept)), r.State().End())
+	if _, err := r.node.CatchUp(t.Context(), kept); !errors.Is(err, ErrBehind) {
+		t.Errorf("without KeepLast: got %v", err)
+	}
 }
