@@ -64,7 +64,7 @@ func (f *fixture) open() {
 		f.tb.Fatal(err)
 	}
 	f.fsm = New(Options{
-		Topics: f.topics, Tip: f.tip, History: f.history, Features: f.newest, AheadBytes: 1,
+		Topics: f.topics, Tip: f.tip, History: f.history, Features: f.newest,
 		Halt:     func(err error) { f.halted = append(f.halted, err) },
 		Mismatch: func(err error) { f.tb.Errorf("mismatch: %v", err) },
 	})
@@ -74,13 +74,6 @@ func (f *fixture) open() {
 func (f *fixture) apply(data []byte) Result {
 	f.index++
 	return f.fsm.Apply(&raft.Log{Index: f.index, Data: data}).(Result)
-}
-
-// parseAhead announces the entry that is applied after the given number of others.
-func (f *fixture) parseAhead(others uint64, data []byte) {
-	if parse := f.fsm.ParseAhead(&raft.Log{Index: f.index + others + 1, Data: data}); parse != nil {
-		parse()
-	}
 }
 
 // must applies an entry and fails the test if it is refused.

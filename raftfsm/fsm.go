@@ -60,8 +60,6 @@ type Options struct {
 	OutcomeWindow uint64
 	// RegistersLimit does the same for the constant of that name.
 	RegistersLimit int64
-	// AheadBytes, if not 0, is the size from which ParseAhead takes an entry. Tests with tiny entries lower it.
-	AheadBytes int
 }
 
 // FSM implements raft.FSM. Any goroutine may call the methods that aren't part of that interface.
@@ -115,9 +113,6 @@ type FSM struct {
 	access atomic.Pointer[accessVersion]
 	// registers mirrors state.registers after each entry.
 	registers atomic.Pointer[registersVersion]
-
-	ahead      lookahead // the entries of ParseAhead
-	aheadBytes int
 
 	// Only the goroutine that applies entries uses the remaining fields. Snapshots don't have them.
 	queuedBytes int                // of state.erasures.Queue
@@ -178,7 +173,6 @@ func New(o Options) *FSM {
 		newest:         cmp.Or(o.Features, NewestFeatures()),
 		window:         cmp.Or(o.OutcomeWindow, OutcomeWindow),
 		registersLimit: cmp.Or(o.RegistersLimit, RegistersLimit),
-		aheadBytes:     cmp.Or(o.AheadBytes, defaultAheadBytes),
 
 		state:           newState(),
 		jobsChanged:     make(chan struct{}),
@@ -238,7 +232,7 @@ func (f *FSM) Apply(l *raft.Log) any {
 	case !isGenesis && f.state.genesis == (Genesis{}):
 		r.Err = ErrNoGenesis
 	case e.kind == kindPublish:
-		r, failed = f.applyPublish(l, e)
+		r, failed = f.applyPublish(l.Term, e)
 	default:
 		f.scratch.term = l.Term
 		r.Err = commands[e.kind].apply(f, l.Index, e.Command)
@@ -260,8 +254,6 @@ func (f *FSM) Apply(l *raft.Log) any {
 
 // applied ends an entry or a restore, and wakes the callers of AwaitIndex.
 func (f *FSM) applied(index uint64, logBytes int64) {
-	f.ahead.dropUpTo(index)
-
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	f.state.index = index

@@ -251,9 +251,6 @@ func comparePublish(t *rapid.T, f *fixture, m *model) {
 	}
 	entry := EncodePublish(now, encoded)
 	before := slices.Clone(entry)
-	if rapid.Bool().Draw(t, "parsed ahead") {
-		f.parseAhead(0, entry)
-	}
 	r := f.must(entry)
 	if !slices.Equal(entry, before) {
 		t.Fatal("the entry's bytes were changed")

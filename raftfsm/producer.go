@@ -189,16 +189,14 @@ func (p *producer) forgetBefore(number uint64) {
 
 // reused returns the first number that a batch uses for other content than before, or 0 if there is none.
 // It can't check forgotten numbers. For those, recall answers OutcomeForgotten, which no client reports as success.
-func (p *producer) reused(b *parsedBatch) uint64 {
-	oldest, number := p.oldestKnown(), first(b.Records).Number()
-	for _, fingerprint := range b.fingerprints {
-		if number > p.last {
-			break
-		}
-		if number >= oldest && p.fingerprints[number-oldest] != fingerprint {
+func (p *producer) reused(b *message.Batch) uint64 {
+	oldest := p.oldestKnown()
+	for rest := b.Records; len(rest) > 0 && first(rest).Number() <= p.last; {
+		number, n := first(rest).Number(), first(rest).LeftInAtomicBatch()
+		if number >= oldest && p.fingerprints[number-oldest] != fingerprint(rest, n, b) {
 			return number
 		}
-		number++
+		rest = skip(rest, n)
 	}
 	return 0
 }

@@ -3,20 +3,17 @@ package raftfsm
 import (
 	"cmp"
 	"fmt"
+	"slices"
 	"unsafe"
 
 	"chorale/internal/access"
 	"chorale/internal/message"
 	"chorale/internal/topic"
-
-	"github.com/hashicorp/raft"
 )
 
 // This file applies publish entries, which is where messages get their seqs. An entry has the batches of several
 // requests (group commit). A batch has a table of topic names, and records that refer to it by index. Its records form
 // atomic batches, each of which is stored completely or not at all, and has one outcome.
-//
-// parse.go decodes the batches.
 //
 // An atomic batch passes these steps: is it a retry, do its conditions hold, and is it within the limits? Its records
 // are then stamped with topic ID, seq and time, and appended to the memtable and the tip.
@@ -26,19 +23,25 @@ import (
 // scratch is memory that Apply reuses.
 type scratch struct {
 	entry   Entry
+	batches []message.Batch
+	writes  [][]message.Write // each batch's writes to registers
+	topics  []topicRef        // the topic tables of all batches, concatenated
+	ids     []uint32
 	term    uint64  // of the entry
 	removed Removed // for the result of the entry
 }
 
+// topicRef is an entry of a batch's topic table.
+type topicRef struct {
+	id, partition uint32 // id is topic.Unknown if the topic does not exist
+}
+
 // applyPublish applies all batches of an entry. If the entry is damaged, it changes nothing and returns an
 // ErrCorrupt. Other errors come from the disk.
-func (f *FSM) applyPublish(l *raft.Log, e *Entry) (Result, error) {
-	parsed, err := f.parseEntry(l, e.Batches)
-	defer parsed.release()
-	if err != nil {
+func (f *FSM) applyPublish(term uint64, e *Entry) (Result, error) {
+	if err := f.readBatches(e.Batches); err != nil {
 		return Result{}, err
 	}
-	f.prefetchStats(parsed.topics)
 
 	lastTime, seq := f.state.clock.time, f.state.seq
 	if err := f.advance(e.Clock); err != nil { // e.Clock is the leader's, so all nodes stamp the same time
@@ -47,17 +50,19 @@ func (f *FSM) applyPublish(l *raft.Log, e *Entry) (Result, error) {
 
 	r := Result{Outcomes: make([][]Outcome, 0, len(e.Batches))}
 	f.mu.Lock()
-	f.noteTerm(l.Term, e.Clock) // a new term begins an epoch
+	f.noteTerm(term, e.Clock) // a new term begins an epoch
 	out := outcomeList{list: make([]Outcome, 0, len(e.Batches))}
-	for i := range parsed.batches {
-		b := &parsed.batches[i]
+	topics := f.scratch.topics
+	for i := range f.scratch.batches {
+		b := &f.scratch.batches[i]
 		out.begin()
-		if len(b.writes) > 0 { // such a batch is one atomic batch, without a producer
-			out.add(f.applyWrites(&b.Batch, b.topics, b.writes), b.Count)
+		if writes := f.scratch.writes[i]; len(writes) > 0 { // such a batch is one atomic batch, without a producer
+			out.add(f.applyWrites(b, topics[:len(b.Topics)], writes), b.Count)
 		} else {
-			f.applyBatch(b, &out)
+			f.applyBatch(b, topics[:len(b.Topics)], &out)
 		}
 		r.Outcomes = append(r.Outcomes, out.batch())
+		topics = topics[len(b.Topics):]
 
 		// Fair sharing needs to know which tenants are publishing.
 		if f.published != nil && string(b.Topics[0]) != access.AuditTopic {
@@ -80,17 +85,45 @@ func (f *FSM) applyPublish(l *raft.Log, e *Entry) (Result, error) {
 	return r, f.history.CutIfFull()
 }
 
-// prefetchStats loads the stats of an entry's topics into the CPU's cache, which can do that for many topics in
-// parallel. Otherwise f.store would wait for one cache miss per topic.
-func (f *FSM) prefetchStats(topics []topicRef) {
-	for _, p := range topics {
-		if p.id == topic.Unknown {
-			continue
+// readBatches decodes all batches and looks up their topics, to find damage before anything changes.
+func (f *FSM) readBatches(batches [][]byte) error {
+	s := &f.scratch
+	clear(s.batches)
+	clear(s.writes)
+	s.batches = s.batches[:0]
+	s.writes = s.writes[:0]
+	s.topics = s.topics[:0]
+
+	for i, raw := range batches {
+		b, err := message.ReadBatch(raw)
+		if err != nil {
+			return fmt.Errorf("%w: batch %d: %w", ErrCorrupt, i, err)
 		}
-		if last := f.state.perTopic.lastSeq(p.id); last > f.state.seq {
-			panic(fmt.Sprintf("raftfsm: topic %d has seq %d, the stream ends at %d", p.id, last, f.state.seq))
+		writes, err := b.Writes()
+		if err != nil {
+			return fmt.Errorf("%w: batch %d: %w", ErrCorrupt, i, err)
 		}
+		s.writes = append(s.writes, writes)
+
+		s.ids = slices.Grow(s.ids[:0], len(b.Topics))[:len(b.Topics)]
+		f.topics.View().LookupAll(b.Topics, s.ids)
+		for k, name := range b.Topics {
+			p := topicRef{id: s.ids[k]}
+			if p.id != topic.Unknown {
+				p.partition = f.topics.Partition(p.id)
+				// This check also prefetches the stats, and the CPU can do that for many topics in parallel.
+				// Otherwise f.store would wait for one cache miss per topic.
+				if last := f.state.perTopic.lastSeq(p.id); last > f.state.seq {
+					panic(fmt.Sprintf("raftfsm: topic %d has seq %d, the stream ends at %d", p.id, last, f.state.seq))
+				}
+			} else if err := topic.Validate(string(name)); err != nil {
+				return fmt.Errorf("%w: batch %d: %w", ErrCorrupt, i, err)
+			}
+			s.topics = append(s.topics, p)
+		}
+		s.batches = append(s.batches, b)
 	}
+	return nil
 }
 
 // find looks up a topic. The conversion to a string without a copy is safe, because the table keeps no reference to the
@@ -104,7 +137,7 @@ func (f *FSM) find(name []byte) topicRef {
 }
 
 // applyBatch stores or refuses each atomic batch in a batch, in order.
-func (f *FSM) applyBatch(b *parsedBatch, out *outcomeList) {
+func (f *FSM) applyBatch(b *message.Batch, topics []topicRef, out *outcomeList) {
 	var p *producer // nil if the batch has none, so that retries can't be recognized
 	if b.Producer != (message.ProducerID{}) {
 		slot, refusal := f.accept(b)
@@ -121,7 +154,8 @@ func (f *FSM) applyBatch(b *parsedBatch, out *outcomeList) {
 		defer f.state.producers.enforceLimits(slot, p.bytes(), f.window) // forgets old outcomes
 	}
 
-	for i, rest := 0, b.Records; len(rest) > 0; i++ {
+	for rest := b.Records; len(rest) > 0; {
+		atomicBatch := rest
 		r := first(rest)
 		n := r.LeftInAtomicBatch()
 		if isRetry := p != nil && r.Number() <= p.last; isRetry {
@@ -130,12 +164,12 @@ func (f *FSM) applyBatch(b *parsedBatch, out *outcomeList) {
 			continue
 		}
 
-		v, checkpoints := f.check(rest, n, &b.Batch, b.topics)
-		if v.Kind == Stored && !f.chargeQuotas(rest, n, &b.Batch) {
+		v, checkpoints := f.check(rest, n, b, topics)
+		if v.Kind == Stored && !f.chargeQuotas(rest, n, b) {
 			v = Outcome{Kind: StorageFull}
 		}
 		if v.Kind == Stored {
-			rest = f.store(rest, n, b.Topics, b.topics)
+			rest = f.store(rest, n, b.Topics, topics)
 			f.write(checkpoints)
 		} else {
 			rest = skip(rest, n)
@@ -143,7 +177,7 @@ func (f *FSM) applyBatch(b *parsedBatch, out *outcomeList) {
 
 		// A refusal uses up its number too, so that a retry gets the same answer.
 		if p != nil {
-			p.record(v, n, b.fingerprints[i])
+			p.record(v, n, fingerprint(atomicBatch, n, b))
 		}
 		out.add(v, n)
 	}
@@ -151,7 +185,7 @@ func (f *FSM) applyBatch(b *parsedBatch, out *outcomeList) {
 
 // accept finds or adds the producer of a batch, or returns why the whole batch is refused. The atomic batches in a
 // batch are numbered consecutively, so the first number shows whether one was skipped. A refusal has the slot none.
-func (f *FSM) accept(b *parsedBatch) (slot uint32, refusal Outcome) {
+func (f *FSM) accept(b *message.Batch) (slot uint32, refusal Outcome) {
 	table := f.state.producers
 	number := first(b.Records).Number()
 
@@ -265,7 +299,7 @@ func (f *FSM) usageWith(created map[string]bool) topic.Usage {
 }
 
 // topicOf returns element i of a batch's topic table. If the topic was unknown, topicOf looks it up again,
-// because an earlier atomic batch may have created it since.
+// because an earlier atomic batch of the same Raft entry may have created it.
 func (f *FSM) topicOf(i uint32, names [][]byte, topics []topicRef) topicRef {
 	if topics[i].id == topic.Unknown {
 		topics[i] = f.find(names[i])

@@ -198,6 +198,5 @@ func (p plan) settings(name string) replica.Settings {
 		Builders: 1 + int(name[len(name)-1])%3, // differs between nodes, and must not depend on the machine's cores
 		ID:       serverID(name), QueueBytes: 1 << 20, Raft: c, Compaction: p.compaction, ForgetEvery: p.forgetEvery,
 		OutcomeWindow: p.outcomes, TopicsPerEntry: p.topicsPerEntry, DirectBytes: int(p.segmentBytes / 4),
-		AheadBytes: int(name[len(name)-1]) % 3 * 100, // differs between nodes, whose states must still be equal
 	}
 }

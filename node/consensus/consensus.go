@@ -41,8 +41,6 @@ type Options struct {
 	Transport Transport
 
 	State State
-	// ParseAhead, if not nil, is raftfsm.FSM.ParseAhead.
-	ParseAhead func(*raft.Log) func()
 	// StateBytes estimates the size of a snapshot of State.
 	StateBytes func() int64
 	// SnapshotBytes is how much log is written between snapshots, unless the topics in a snapshot take more.

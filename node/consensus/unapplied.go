@@ -32,18 +32,6 @@ func (l pacedLog) GetLog(index uint64, entry *raft.Log) error {
 	return err
 }
 
-// StoreLogs implements raft.LogStore. It lets the state machine parse the entries while they wait for the disks.
-func (l pacedLog) StoreLogs(entries []*raft.Log) error {
-	if announce := l.node.options.ParseAhead; announce != nil {
-		for _, e := range entries {
-			if parse := announce(e); parse != nil {
-				go parse()
-			}
-		}
-	}
-	return l.announcingLog.StoreLogs(entries)
-}
-
 // tooFarAhead reports whether an entry must wait for the state machine. It assumes that the entries before it have
 // about the same size. It returns false if Raft's queue is empty, so the wait always ends.
 // n.fsm.newest is the last entry that has reached the state machine, and "fsm_pending" is the length of that queue.

@@ -92,8 +92,8 @@ type Settings struct {
 	ForgetEvery time.Duration
 	// TopicsPerEntry is the size of the pieces in which the leader deletes and forgets topics; see raftfsm.Survey.
 	TopicsPerEntry int
-	// DirectBytes and AheadBytes are 0, except in the simulation; see segments.Options and raftfsm.Options.
-	DirectBytes, AheadBytes int
+	// DirectBytes is 0, except in the simulation; see segments.Options.
+	DirectBytes int
 	// OutcomeWindow and RegistersLimit are for tests; see raftfsm.Options.
 	OutcomeWindow  uint64
 	RegistersLimit int64
