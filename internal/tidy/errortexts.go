@@ -12,7 +12,7 @@ var textReaders = []string{
 	// They read logs, and the output of other programs.
 	"jepsen", "cmd/chorale-chaos",
 	// The errors come from a library that has no types for them, or that has turned them into text.
-	"internal/disk/shortage.go", "internal/strictjson", "node/consensus/raftlog", "node/consensus/transport.go",
+	"internal/disk/shortage.go", "internal/strictjson", "node/consensus/raftlog", "node/consensus/calls.go",
 	"node/delivery/where/failures.go",
 	// They only adapt a text for people, and decide nothing by it.
 	"cmd/internal/cli/endpoint.go", "node/replica/datadir/salvage.go", "node/service/peers/forward.go",
