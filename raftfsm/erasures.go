@@ -134,13 +134,6 @@ func (e Erasures) BatchOf(number uint64) ErasureBatch {
 	return ErasureBatch{}
 }
 
-// Unpurged reports whether the nodes may still have bytes of the given erasures.
-func (e Erasures) Unpurged(about Numbers) bool {
-	unfinished := func(b ErasureBatch) bool { return b.Done == 0 && b.Erasures.Overlaps(about) }
-	return slices.ContainsFunc(e.Batches, unfinished) ||
-		slices.ContainsFunc(e.Queue, func(x Erasure) bool { return about.Has(x.Number) })
-}
-
 // Due returns from when on a batch may begin for a waiting erasure, in ns since 1970 UTC.
 //
 // An erasure normally waits for the erase interval. One that is already permitted gets an extra batch, for example if

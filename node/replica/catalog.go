@@ -52,9 +52,6 @@ func (c *Catalog) OpenFile(h segments.Hash) (disk.File, segments.FileMeta, error
 	return c.history.OpenFile(h)
 }
 
-// TopicCount returns the number of topics.
-func (c *Catalog) TopicCount() uint32 { return c.topics.Count() }
-
 // Topic has the statistics of a topic.
 type Topic struct {
 	Name string
