@@ -15,15 +15,24 @@ import (
 // chorale is the system that runs real Chorale nodes, and drives them through the Go client.
 type chorale struct {
 	binary string
+	secure bool // the nodes have TLS, and publishers have a token
+
 	*procs.Cluster
+	token string
 }
 
 func (c *chorale) Start(ctx context.Context, dir string) (err error) {
 	c.Cluster, err = procs.New(c.binary, dir, nodes)
-	if err != nil {
-		return err
+	if err == nil && c.secure {
+		err = c.Secure()
 	}
-	return c.Cluster.Start(ctx)
+	if err == nil {
+		err = c.Cluster.Start(ctx)
+	}
+	if err == nil && c.secure {
+		_, c.token, err = c.CreateToken(ctx, "app/**")
+	}
+	return err
 }
 
 func (c *chorale) StartSingle(ctx context.Context, dir string, _ drill.Stream) (address string, err error) {
@@ -66,7 +75,16 @@ func (c *chorale) Publisher(ctx context.Context) (publisher, error) {
 	if err != nil {
 		return nil, err
 	}
-	return newChoralePublisher(leader.API)
+	if !c.secure {
+		return newChoralePublisher(leader.API)
+	}
+
+	conn, err := dialWithToken(c.Cluster, leader, c.token)
+	if err != nil {
+		return nil, err
+	}
+	out, err := conn.Publisher(client.PublisherOptions{})
+	return &choralePublisher{client: conn, out: out}, err
 }
 
 func newChoralePublisher(address string) (publisher, error) {
@@ -94,6 +112,11 @@ func (p *choralePublisher) Publish(topic string, payload []byte, acknowledged fu
 				acknowledged()
 			}
 		})
+}
+
+func (p *choralePublisher) PublishAndWait(ctx context.Context, topic string, payload []byte) error {
+	_, err := p.out.Publish(ctx, client.Message{Topic: topic, Payload: payload}).Wait(ctx)
+	return err
 }
 
 func (p *choralePublisher) Close() error {

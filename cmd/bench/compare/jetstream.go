@@ -37,11 +37,13 @@ type jetStream struct {
 	binary string
 	fsync  bool // sync before each acknowledgement; by default, JetStream syncs every two minutes
 	batch  bool // use the batch publisher of orbit.go
+	secure bool // clients need TLS and a token, and the servers use TLS between them
 
 	// perSubtree gives each subtree of the workload its own stream. A reader of a subtree then needs no filter, which is
 	// JetStream's best case for recovery, but the messages of different subtrees have no common order.
 	perSubtree bool
 
+	login []nats.Option // what a client of a secure cluster needs
 	urls  []string
 	procs []*exec.Cmd
 }
@@ -53,6 +55,14 @@ func (j *jetStream) Start(ctx context.Context, dir string) error {
 	}
 	clients, routes := ports[:nodes], ports[nodes:]
 
+	var forClients, forRoutes string
+	if j.secure {
+		forClients, forRoutes, j.login, err = secureNATS(dir)
+		if err != nil {
+			return err
+		}
+	}
+
 	j.urls, j.procs = nil, nil
 	for i := range nodes {
 		config := fmt.Sprintf("server_name: n%d\nlisten: %q\nmax_payload: 8MB\njetstream {\n  store_dir: %q\n",
@@ -60,8 +70,8 @@ func (j *jetStream) Start(ctx context.Context, dir string) error {
 		if j.fsync {
 			config += "  sync_interval: always\n"
 		}
-		config += fmt.Sprintf("}\ncluster {\n  name: compare\n  listen: %q\n  routes: [ nats://%s ]\n}\n",
-			routes[i], strings.Join(routes, ", nats://"))
+		config += fmt.Sprintf("}\ncluster {\n  name: compare\n  listen: %q\n  routes: [ nats://%s ]\n%s}\n%s",
+			routes[i], strings.Join(routes, ", nats://"), forRoutes, forClients)
 		file := filepath.Join(dir, fmt.Sprintf("n%d.conf", i))
 		if err := os.WriteFile(file, []byte(config), 0o600); err != nil {
 			return err
@@ -124,7 +134,8 @@ func (j *jetStream) PIDs() (out []int) {
 }
 
 func (j *jetStream) connect(node int, o ...jetstream.JetStreamOpt) (*nats.Conn, jetstream.JetStream, error) {
-	conn, err := nats.Connect(j.urls[node], nats.MaxReconnects(-1), nats.ReconnectWait(20*time.Millisecond))
+	retrySoon := []nats.Option{nats.MaxReconnects(-1), nats.ReconnectWait(20 * time.Millisecond)}
+	conn, err := nats.Connect(j.urls[node], slices.Concat(retrySoon, j.login)...)
 	if err != nil {
 		return nil, nil, err
 	}
@@ -215,6 +226,11 @@ func (p *natsPublisher) Publish(topic string, payload []byte, acknowledged func(
 			}
 		}()
 	}
+	return err
+}
+
+func (p *natsPublisher) PublishAndWait(ctx context.Context, topic string, payload []byte) error {
+	_, err := p.js.Publish(ctx, subject(topic), payload)
 	return err
 }
 

@@ -107,6 +107,10 @@ func (p corePublisher) Publish(topic string, payload []byte, _ func()) error {
 	return p.conn.Publish(subject(topic), payload)
 }
 
+func (corePublisher) PublishAndWait(context.Context, string, []byte) error {
+	return errors.ErrUnsupported
+}
+
 func (p corePublisher) Close() error {
 	defer p.conn.Close()
 	return p.conn.Flush()

@@ -210,6 +210,11 @@ func (p *kafkaPublisher) Publish(topic string, payload []byte, acknowledged func
 	return p.failure()
 }
 
+func (p *kafkaPublisher) PublishAndWait(ctx context.Context, topic string, payload []byte) error {
+	record := &kgo.Record{Key: []byte(topic), Value: payload, Partition: p.partitionOf(topic)}
+	return p.conn.ProduceSync(ctx, record).FirstErr()
+}
+
 func (p *kafkaPublisher) failure() error {
 	if err := p.failed.Load(); err != nil {
 		return *err

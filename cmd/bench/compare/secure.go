@@ -16,12 +16,13 @@ import (
 	"chorale/internal/certs"
 	"chorale/jepsen/procs"
 
+	"github.com/nats-io/nats.go"
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/sasl/plain"
 )
 
 // This file sets up the servers as in production: the clients use TLS, and have a secret that the server must check.
-// That is a token for one subtree in Chorale, and a password in PostgreSQL and Kafka.
+// That is a token for one subtree in Chorale, a token in NATS, and a password in PostgreSQL and Kafka.
 
 // withTLS precedes the results of that set-up.
 const withTLS = "TLS, "
@@ -96,6 +97,17 @@ func secureKafka(dir string) (settings []string, login []kgo.Opt, err error) {
 		kgo.SASL(plain.Auth{User: appRole, Pass: appPassword}.AsMechanism()),
 	}
 	return settings, login, err
+}
+
+// secureNATS writes a certificate. It returns the settings that use it, for the server's clients and for its routes to
+// other servers, and the options for clients.
+func secureNATS(dir string) (forClients, forRoutes string, login []nats.Option, err error) {
+	_, err = writeCertificate(dir)
+	ca := filepath.Join(dir, "ca.crt")
+	forRoutes = fmt.Sprintf("tls { cert_file: %q, key_file: %q, ca_file: %q }\n",
+		filepath.Join(dir, "server.crt"), filepath.Join(dir, "server.key"), ca)
+	forClients = forRoutes + fmt.Sprintf("authorization { token: %q }\n", appPassword)
+	return forClients, forRoutes, []nats.Option{nats.RootCAs(ca), nats.Token(appPassword)}, err
 }
 
 // securePostgres writes a certificate and the rules for logging in. It returns the settings that use them.
