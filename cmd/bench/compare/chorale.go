@@ -3,7 +3,9 @@ package main
 import (
 	"context"
 	"errors"
+	"time"
 
+	"chorale/api"
 	"chorale/client"
 	drill "chorale/cmd/bench/crowd"
 	"chorale/jepsen/procs"
@@ -85,6 +87,33 @@ func (c *chorale) Publisher(ctx context.Context) (publisher, error) {
 	}
 	out, err := conn.Publisher(client.PublisherOptions{})
 	return &choralePublisher{client: conn, out: out}, err
+}
+
+func (c *chorale) pythonAccess(ctx context.Context) (pythonAccess, error) {
+	leader, err := c.Leader(ctx)
+	if err != nil {
+		return pythonAccess{}, err
+	}
+	options := map[string]string{"tls_ca": c.Certs.Files(leader.Name).CA, "token": c.token}
+	return pythonAccess{System: "chorale", Address: leader.HTTP, Options: options}, nil
+}
+
+// awaitDueMerges waits until no node has a merge left that is due, and returns when the last one has ended. An idle
+// node also begins optional merges, which a lasting load would never get.
+func (c *chorale) awaitDueMerges(ctx context.Context) (ended time.Time, err error) {
+	var nodes []*client.Client
+	for _, n := range c.Nodes {
+		conn, err := procs.Dial(n)
+		if err != nil {
+			return ended, err
+		}
+		defer conn.Close()
+		nodes = append(nodes, conn)
+	}
+
+	noneIsDue := func(s *api.GetStatusResponse) bool { return s.GetHistory().GetBacklog() == 0 }
+	err = awaitStatus(ctx, noneIsDue, nodes...)
+	return time.Now().Add(-statusLasts), err
 }
 
 func newChoralePublisher(address string) (publisher, error) {

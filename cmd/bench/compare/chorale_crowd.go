@@ -70,7 +70,7 @@ func (c *choraleArchive) Start(ctx context.Context, dir string) (err error) {
 	c.clients = append(c.clients, c.control)
 
 	tipIsFilled := func(s *api.GetStatusResponse) bool { return s.GetTip().GetFillFromSeq() == 0 }
-	return awaitStatus(ctx, c.control, tipIsFilled)
+	return awaitStatus(ctx, tipIsFilled, c.control)
 }
 
 // configure prepares the next start of the node. The node keeps its addresses and its flags.
@@ -150,7 +150,7 @@ func (c *choraleArchive) Load(ctx context.Context, s *accounts.Stream, messages 
 	}
 
 	if bulkLoad := c.pace == 0; bulkLoad {
-		if err := awaitStatus(ctx, c.control, compactionIsIdle); err != nil {
+		if err := awaitStatus(ctx, compactionIsIdle, c.control); err != nil {
 			return span{}, err
 		}
 	}
@@ -370,19 +370,24 @@ func compactionIsIdle(s *api.GetStatusResponse) bool {
 	return s.GetHistory().GetJob() == 0 && s.GetHistory().GetBacklog() == 0
 }
 
-// awaitStatus waits until the status of a node has met a condition for half a second. One look isn't enough: while a
-// node writes a segment, its status doesn't show the merge that will follow.
-func awaitStatus(ctx context.Context, conn *client.Client, condition func(*api.GetStatusResponse) bool) error {
-	for unmet := time.Now(); time.Since(unmet) < 500*time.Millisecond; {
+// statusLasts is how long a status must meet a condition. One look isn't enough: while a node writes a segment, its
+// status doesn't show the merge that will follow.
+const statusLasts = 500 * time.Millisecond
+
+// awaitStatus waits until the status of each client's node has met a condition for statusLasts.
+func awaitStatus(ctx context.Context, condition func(*api.GetStatusResponse) bool, nodes ...*client.Client) error {
+	for unmet := time.Now(); time.Since(unmet) < statusLasts; {
 		if !wait.Sleep(ctx, 100*time.Millisecond) {
 			return ctx.Err()
 		}
-		s, err := statusOf(ctx, conn)
-		if err != nil {
-			return err
-		}
-		if !condition(s) {
-			unmet = time.Now()
+		for _, conn := range nodes {
+			s, err := statusOf(ctx, conn)
+			if err != nil {
+				return err
+			}
+			if !condition(s) {
+				unmet = time.Now()
+			}
 		}
 	}
 	return nil

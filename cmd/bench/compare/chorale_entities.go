@@ -49,7 +49,7 @@ func (c *choraleOrders) Fill(ctx context.Context, dir string, orders int) (err e
 	if err := errors.Join(err, p.Close(), c.connect(ctx)); err != nil {
 		return err
 	}
-	return awaitStatus(ctx, c.leader, compactionIsIdle) // like PostgreSQL, which has finished its index
+	return awaitStatus(ctx, compactionIsIdle, c.leader) // like PostgreSQL, which has finished its index
 }
 
 func (c *choraleOrders) Secure(ctx context.Context, _ string) (err error) {

@@ -20,7 +20,7 @@ func (c *choraleSubtrees) Fill(ctx context.Context, dir string, h dividedHistory
 	if err := c.publish(ctx, h.message, h.last); err != nil {
 		return err
 	}
-	return awaitStatus(ctx, c.control, compactionIsIdle) // like PostgreSQL, which has finished its indexes
+	return awaitStatus(ctx, compactionIsIdle, c.control) // like PostgreSQL, which has finished its indexes
 }
 
 // Reader opens no connections in advance, so the measured time includes connecting.

@@ -43,6 +43,7 @@ type jetStream struct {
 	// JetStream's best case for recovery, but the messages of different subtrees have no common order.
 	perSubtree bool
 
+	dir   string
 	login []nats.Option // what a client of a secure cluster needs
 	urls  []string
 	procs []*exec.Cmd
@@ -63,7 +64,7 @@ func (j *jetStream) Start(ctx context.Context, dir string) error {
 		}
 	}
 
-	j.urls, j.procs = nil, nil
+	j.dir, j.urls, j.procs = dir, nil, nil
 	for i := range nodes {
 		config := fmt.Sprintf("server_name: n%d\nlisten: %q\nmax_payload: 8MB\njetstream {\n  store_dir: %q\n",
 			i, clients[i], filepath.Join(dir, fmt.Sprint(i)))
@@ -183,6 +184,12 @@ func (j *jetStream) Publisher(ctx context.Context) (publisher, error) {
 		return nil, err
 	}
 	return j.publisherAt(leader)
+}
+
+func (j *jetStream) pythonAccess(ctx context.Context) (pythonAccess, error) {
+	leader, err := j.leader(ctx, stream)
+	options := map[string]string{"tls_ca": filepath.Join(j.dir, "ca.crt"), "token": appPassword}
+	return pythonAccess{System: "nats", Address: j.urls[leader], Options: options}, err
 }
 
 func (j *jetStream) publisherAt(node int) (_ publisher, err error) {

@@ -76,19 +76,19 @@ func TestSyncedKafkaGivesChoralesPromise(t *testing.T) {
 	}
 }
 
-func TestKafkaPartMeasuresAllSetups(t *testing.T) {
-	selected, err := selectParts("kafka")
-	if err != nil {
-		t.Fatal(err)
-	}
-	c, err := parseComparison(strings.Fields(selected[0].args))
-	if err != nil {
-		t.Fatal(err)
+func TestPartsMeasureAllSetupsOfKafka(t *testing.T) {
+	var measured []string
+	for _, p := range parts {
+		c, err := parseComparison(strings.Fields(p.args))
+		if err != nil {
+			t.Fatal(err)
+		}
+		measured = append(measured, c.systems...)
 	}
 
 	for name := range kafkaSetups {
-		if !slices.Contains(c.systems, name) {
-			t.Errorf("the part lacks %s", name)
+		if !slices.Contains(measured, name) {
+			t.Errorf("no part has %s", name)
 		}
 	}
 	if version := kafkabroker.Version(); !regexp.MustCompile(`^\d+\.\d+\.\d+$`).MatchString(version) {

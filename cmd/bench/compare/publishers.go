@@ -20,6 +20,16 @@ const (
 	services    = 100
 	steadyRate  = 1000 // messages per second, of all services together
 	endOfEvents = "end"
+
+	// eventFormat begins a payload. A trade and a closing brace follow.
+	eventFormat = `{"service":%d,"number":%d,"type":"trade.executed","trade":`
+)
+
+// The labels of the loads.
+const (
+	inGoAtFullSpeed     = "publishers Go-full"
+	inGoAtSteadyRate    = "publishers Go-steady"
+	inPythonAtFullSpeed = "publishers Python-full"
 )
 
 // event is the part of a payload that the verification reads.
@@ -40,8 +50,7 @@ type service struct {
 // send publishes about 150 bytes of JSON, and waits for the acknowledgement.
 func (s *service) send(ctx context.Context, script *script) error {
 	n := s.Number*services + s.Service
-	s.payload = fmt.Appendf(s.payload[:0], `{"service":%d,"number":%d,"type":"trade.executed","trade":`,
-		s.Service, s.Number)
+	s.payload = fmt.Appendf(s.payload[:0], eventFormat, s.Service, s.Number)
 	_, s.payload = s.trades.Message(s.payload, uint64(n+1))
 	s.payload = append(s.payload, '}')
 
@@ -65,14 +74,14 @@ func (r *run) publishers(ctx context.Context) (err error) {
 		all = append(all, &service{publisher: p, event: event{Service: i}, trades: trades})
 	}
 
-	if _, err := r.sendEvents(ctx, all, 0, min(r.busy, time.Second)); err != nil {
+	if _, err := r.sendEvents(ctx, all, 0, r.eventsWarmUp()); err != nil {
 		return fmt.Errorf("warm up: %w", err)
 	}
 	for _, load := range []struct {
-		name string
-		rate int
-	}{{"Go-full", 0}, {"Go-steady", steadyRate}} {
-		if !r.begin("publishers %s", load.name) {
+		label string
+		rate  int
+	}{{inGoAtFullSpeed, 0}, {inGoAtSteadyRate, steadyRate}} {
+		if !r.begin("%s", load.label) {
 			continue
 		}
 		if err := r.measureEvents(ctx, all, load.rate); err != nil {
@@ -84,11 +93,21 @@ func (r *run) publishers(ctx context.Context) (err error) {
 	for _, s := range all {
 		acknowledged = append(acknowledged, s.Number)
 	}
+	if s, ok := r.system.(pythonSystem); ok && r.begin(inPythonAtFullSpeed) {
+		inPython, err := r.measureEventsInPython(ctx, s, trades)
+		if err != nil {
+			return fmt.Errorf("%s: %w", r.label, err)
+		}
+		acknowledged = append(acknowledged, inPython...)
+	}
+
 	if err := all[0].PublishAndWait(ctx, topicNames[0], []byte(endOfEvents)); err != nil {
 		return err
 	}
 	return r.verifyEvents(ctx, acknowledged)
 }
+
+func (r *run) eventsWarmUp() time.Duration { return r.busy / 2 }
 
 func (r *run) measureEvents(ctx context.Context, all []*service, rate int) error {
 	before, err := measure(r)
@@ -104,11 +123,8 @@ func (r *run) measureEvents(ctx context.Context, all []*service, rate int) error
 	}
 
 	after, err := measure(r)
-	n := float64(delays.h.TotalCount())
-	r.record("messages/s", n/took)
 	r.recordLatencies(delays)
-	r.record("servers' CPU per message, µs", (after.cpu-before.cpu)/n*1e6)
-	r.record("client's CPU per message, µs", (after.clientCPU-before.clientCPU)/n*1e6)
+	r.recordCosts(int(delays.h.TotalCount()), took, after.cpu-before.cpu, after.clientCPU-before.clientCPU)
 	return err
 }
 

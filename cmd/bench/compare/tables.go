@@ -33,14 +33,15 @@ var parts = []part{
 		small: "-messages 1400000 -week 1200000 -pace 50000",
 	},
 	{
-		name: "burst", takes: 2 * time.Minute, table: publishTable,
-		args:  "-scenarios publish -systems chorale,js-fsync,js-batch -warm-up 300 -for 3s -rounds 1",
-		small: "-for 300ms -warm-up 5",
+		name: "publishers", takes: 5 * time.Minute, table: publishersTable,
+		args:  "-scenarios publishers -systems chorale,js-fsync,kafka-fsync -for 2s -jvm-warm-up 15s -rounds 5",
+		small: "-for 300ms -jvm-warm-up 500ms",
 	},
 	{
-		name: "lasting", takes: 25 * time.Minute, table: publishTable,
-		args:  "-scenarios publish -systems chorale,js-fsync,js-batch -warm-up 0 -for 45s -rounds 3",
-		small: "-for 600ms",
+		name: "lasting", takes: 12 * time.Minute, table: lastingTable,
+		args: "-scenarios publish -systems chorale,js-fsync,js-batch,kafka-fsync " +
+			"-lasting 1100 -for 5s -warm-up 64 -jvm-warm-up 10s -rounds 3",
+		small: "-lasting 20 -for 300ms -warm-up 5 -jvm-warm-up 500ms",
 	},
 	{
 		name: "live", takes: 3 * time.Minute, table: liveTable,
@@ -48,9 +49,10 @@ var parts = []part{
 		small: "-for 300ms",
 	},
 	{
-		name: "recover", takes: 8 * time.Minute, table: recoverTable,
-		args:  "-scenarios recover -systems chorale,js,js-streams -only recover -messages 3000000 -for 6s -rounds 3",
-		small: "-messages 50000 -for 300ms",
+		name: "recover", takes: 11 * time.Minute, table: recoverTable,
+		args: "-scenarios recover -systems chorale,js,js-streams,kafka,kafka-subtrees -only recover " +
+			"-messages 3000000 -for 6s -jvm-warm-up 15s -rounds 3",
+		small: "-messages 50000 -for 300ms -jvm-warm-up 500ms",
 	},
 	{
 		name: "large", takes: 5 * time.Minute, table: largeTable,
@@ -74,8 +76,8 @@ var parts = []part{
 		small: "-messages 50000 -for 200ms",
 	},
 	{
-		name: "failover", takes: 80 * time.Second, table: failoverTable,
-		args:  "-scenarios failover,silence -systems chorale,js-fsync -for 1s -rounds 3",
+		name: "failover", takes: 3 * time.Minute, table: failoverTable,
+		args:  "-scenarios failover,silence -systems chorale,js-fsync,kafka-fsync -for 1s -rounds 3",
 		small: "-for 300ms",
 	},
 	{
@@ -84,11 +86,9 @@ var parts = []part{
 		small: "-backlog 10000",
 	},
 	{
-		name: "kafka", takes: 11 * time.Minute, table: kafkaTables,
-		args: "-scenarios publish,recover,failover,crowd " +
-			"-systems chorale,kafka-fsync,kafka,kafka-subtrees,kafka-accounts -only 128,1024,JSON,recover,plain " +
-			"-for 5s -messages 2000000 -crowd-messages 6000000 -jvm-warm-up 15s -rounds 3",
-		small: "-for 300ms -warm-up 5 -messages 50000 -crowd-messages 600000 -jvm-warm-up 500ms",
+		name: "kafka", takes: 2 * time.Minute, table: kafkaCrowdTable,
+		args:  "-scenarios crowd -systems chorale,kafka-accounts -only plain -messages 6000000 -jvm-warm-up 15s -rounds 3",
+		small: "-messages 600000 -jvm-warm-up 500ms",
 	},
 	{name: "tip", takes: 10 * time.Second, table: tipTable, args: "-scenarios tip -rounds 1", small: "-scale 0.1"},
 	{name: "split", takes: 20 * time.Second, table: splitTable, args: "-scenarios split -rounds 1", small: "-scale 0.02"},
@@ -118,11 +118,8 @@ func (f figures) blocks() map[string]string {
 	return blocks
 }
 
-// The text of the setup begins with one of these. The second is for pages that have a part from another commit.
-const (
-	allFromOneCommit  = "All figures are from commit"
-	mostFromOneCommit = "Unless they name another commit, the figures are from commit"
-)
+// allFromOneCommit begins the text of the setup.
+const allFromOneCommit = "All figures are from commit"
 
 func (s setup) String() string {
 	text := fmt.Sprintf(allFromOneCommit+" %s, on one machine with %d cores. "+
@@ -249,13 +246,51 @@ func (t *systemsTable) spaceRows() {
 	t.row("disk space that is bounded: write-ahead log, snapshots and metadata", crowdBounded, lowerWins(gigabytes))
 }
 
-func publishTable(r *record) string {
-	t := newSystemsTable(r, "", choraleColumn, syncedColumn, batchColumn)
+// The results of both kinds of publishing, after a load's label.
+const (
+	publishRate       = ": messages/s"
+	publishServersCPU = ": servers' CPU per message, µs"
+	publishClientCPU  = ": client's CPU per message, µs"
+)
+
+func publishersTable(r *record) string {
+	t := newSystemsTable(r, "", choraleColumn, syncedColumn, kafkaSyncedColumn)
+	for _, load := range []struct {
+		title, label string
+		columns      []column
+	}{
+		{"Go, at full speed: ", inGoAtFullSpeed, t.columns},
+		{"Go, " + count(steadyRate) + " messages per second: ", inGoAtSteadyRate, t.columns},
+		{"Python, at full speed: ", inPythonAtFullSpeed, t.columns[:2]}, // the benchmark has no client of Kafka in Python
+	} {
+		row := func(title, what string, q quantity) {
+			t.add(load.title+title, r.cells(load.label+what, q, load.columns...)...)
+		}
+
+		if load.label != inGoAtSteadyRate {
+			row("messages per second", publishRate, higherWins(rounded))
+		}
+		row("median delay", ": p50, ms", lowerWins(milliseconds))
+		row("99th percentile of the delay", ": p99, ms", lowerWins(milliseconds))
+		row("CPU time of the servers per message", publishServersCPU, lowerWins(microseconds))
+		row("CPU time of the publishers per message", publishClientCPU, lowerWins(microseconds))
+	}
+	return t.String()
+}
+
+// lastingTable leaves out a load that -only has skipped.
+func lastingTable(r *record) string {
+	t := newSystemsTable(r, "", choraleColumn, syncedColumn, batchColumn, kafkaSyncedColumn)
 	for _, load := range publishLoads {
-		title, label := load.title+": ", load.label+": "
-		t.row(title+"messages per second", label+"messages/s", higherWins(rounded))
-		t.row(title+"bytes that a node writes per byte of payload", label+"bytes per payload byte", lowerWins(rounded))
-		t.row(title+"peak memory of the largest node", label+"peak memory of a node, MiB", lowerWins(mebibytes))
+		if r.Failure == "" && r.Results.row(load.label+publishRate) == nil {
+			continue
+		}
+		row := func(title, what string, q quantity) { t.row(load.title+": "+title, load.label+what, q) }
+
+		row("messages per second", publishRate, higherWins(rounded))
+		row("CPU time of the servers per message", publishServersCPU, lowerWins(microseconds))
+		row("bytes that a node writes per byte of payload", ": bytes per payload byte", lowerWins(rounded))
+		row("peak memory of the largest node", ": peak memory of a node, MiB", lowerWins(mebibytes))
 	}
 	return t.String()
 }
@@ -272,13 +307,11 @@ func liveTable(r *record) string {
 	return t.String()
 }
 
-func recoverTable(r *record) string { return recoveriesBeside(r, oneStreamColumn, streamsColumn) }
-
-// recoveriesBeside compares Chorale with a peer that keeps all messages together, and with one that divides them.
-func recoveriesBeside(r *record, together, divided column) string {
-	t := newSystemsTable(r, "time to read", choraleColumn, together, divided)
+func recoverTable(r *record) string {
+	t := newSystemsTable(r, "time to read",
+		choraleColumn, oneStreamColumn, onePartitionColumn, streamsColumn, partitionsColumn)
 	// Separate streams or partitions can't deliver all messages in order.
-	t.add("all messages", r.cells("recover all: s", lowerWins(seconds), choraleColumn, together)...)
+	t.add("all messages", r.cells("recover all: s", lowerWins(seconds), t.columns[:3]...)...)
 	t.row("one subtree with about 1 % of the messages", "recover 1 %: s", lowerWins(seconds))
 	t.row("one topic with about 0.01 % of the messages", "recover 0.01 %: s", lowerWins(seconds))
 	t.row("the 32 largest subtrees, by 32 clients at once", "recover 32 subtrees at once: s", lowerWins(seconds))
@@ -306,7 +339,7 @@ func largeTable(r *record) string {
 		row("CPU time of the client per message", largeClientCPU, microseconds)
 	}
 	t.row("messages that each client read and verified", largeMessages, noWinner(count))
-	return fmt.Sprintf("%s\n\nKafka has the version %s.", t, r.Setup.Kafka)
+	return t.String()
 }
 
 func servicesTable(r *record) string {
@@ -350,13 +383,15 @@ func loadsTable(r *record) string {
 	return t.String()
 }
 
+const leaderKilled = "leader killed: s to the next acknowledgement"
+
 func failoverTable(r *record) string {
-	t := newSystemsTable(r, "time until the next acknowledgement", choraleColumn, syncedColumn)
-	t.row("the leader is killed", "leader killed: s to the next acknowledgement", lowerWins(seconds))
-	t.row("the leader is silent, and the publisher was connected to the leader",
-		"leader silent: client of the leader, s", lowerWins(seconds))
-	t.row("the leader is silent, and the publisher was connected to a follower",
-		"leader silent: client of a follower, s", lowerWins(seconds))
+	t := newSystemsTable(r, "time until the next acknowledgement", choraleColumn, syncedColumn, kafkaSyncedColumn)
+	t.row("the leader is killed", leaderKilled, lowerWins(seconds))
+	for _, node := range []string{"the leader", "a follower"} { // Kafka takes no part in the scenario silence
+		t.add("the leader is silent, and the publisher was connected to "+node,
+			r.cells("leader silent: client of "+node+", s", lowerWins(seconds), t.columns[:2]...)...)
+	}
 	return t.String()
 }
 
@@ -372,31 +407,13 @@ func groupsTable(r *record) string {
 	return t.String()
 }
 
-// kafkaTables has a table for each set of systems.
-func kafkaTables(r *record) string {
-	writes := newSystemsTable(r, "publishing to three nodes", choraleColumn, kafkaSyncedColumn)
-	for _, load := range publishLoads {
-		title, label := load.title+": ", load.label+": "
-		writes.row(title+"messages per second", label+"messages/s", higherWins(rounded))
-		writes.row(title+"CPU time of the servers per message", label+"servers' CPU per message, µs",
-			lowerWins(microseconds))
-		writes.row(title+"CPU time of the publisher per message", label+"client's CPU per message, µs",
-			lowerWins(microseconds))
-		writes.row(title+"bytes that a node writes per byte of payload", label+"bytes per payload byte", lowerWins(rounded))
-	}
-	writes.row("peak memory of the largest node, at 1 KiB", "publish 1024 B: peak memory of a node, MiB",
-		lowerWins(mebibytes))
-	writes.row("time until the next acknowledgement, after the leader is killed",
-		"leader killed: s to the next acknowledgement", lowerWins(seconds))
-
-	crowd := newSystemsTable(r, "1,000 clients recover one account each",
+func kafkaCrowdTable(r *record) string {
+	t := newSystemsTable(r, "1,000 clients recover one account each",
 		column{"chorale", "Chorale, one node"}, accountsColumn)
-	crowd.row("time until the last client is done", crowdTime, lowerWins(seconds))
-	crowd.row("the crowd's messages that arrived and were verified", crowdDelivered, noWinner(percent))
-	crowd.spaceRows()
-
-	recoveries := recoveriesBeside(r, onePartitionColumn, partitionsColumn)
-	return fmt.Sprintf("%s\n\n%s\n\n%s\n\nKafka has the version %s.", writes, recoveries, crowd, r.Setup.Kafka)
+	t.row("time until the last client is done", crowdTime, lowerWins(seconds))
+	t.row("the crowd's messages that arrived and were verified", crowdDelivered, noWinner(percent))
+	t.spaceRows()
+	return t.String()
 }
 
 func splitTable(r *record) string {
@@ -423,78 +440,4 @@ func tipTable(r *record) string {
 		t.add(percent(100*share), lowerWins(nanoseconds).cells(value("linear pass, ns"), value("indexes, ns"))...)
 	}
 	return t.String()
-}
-
-// summary returns the README's table.
-func (f figures) summary() string {
-	t := markdownTable{{"", "nodes", "Chorale", "peers"}}
-	for _, row := range f.summaryRows() {
-		t.add(row.title, row.cells...)
-	}
-	return t.String() + "\n\n" + f.setup().String()
-}
-
-// summaryRow is a row of the README's table.
-type summaryRow struct {
-	part  string // that has measured it
-	title string
-	cells []string
-}
-
-// summaryRows returns the same rows, whoever wins them: some for recovery, which Chorale is built for, and some for the
-// work at which its design is weakest. The README says that each figure is the median of three rounds.
-func (f figures) summaryRows() (rows []summaryRow) {
-	// A title links to its section with the words in brackets. The first column is Chorale's.
-	row := func(title, section, nodes, part, what string, q quantity, columns ...column) {
-		cells := f[part].cells(what, q, columns...)
-		var peers []string
-		for i := 1; i < len(columns); i++ {
-			peers = append(peers, columns[i].title+": "+cells[i])
-		}
-		title = strings.Replace(title, "]", "]("+benchmarksPage+"#"+section+")", 1)
-		rows = append(rows, summaryRow{part, title, []string{nodes, cells[0], strings.Join(peers, "<br>")}})
-	}
-
-	row("[one client recovers] a subtree with 1 % of 3 million messages", "recovery-of-subtrees", "3",
-		"recover", "recover 1 %: s", lowerWins(seconds), choraleColumn, oneStreamColumn, streamsColumn)
-	row("[32 clients recover] one large subtree each, from the same messages", "recovery-of-subtrees", "3",
-		"recover", "recover 32 subtrees at once: s", lowerWins(seconds), choraleColumn, oneStreamColumn, streamsColumn)
-
-	stored := cell(millions, f["crowd"].value("chorale", crowdStored))
-	partitioned := column{"postgres", "PostgreSQL, a partition per day"}
-	row("[1,000 clients recover] one account each, from "+stored+" messages on a disk with "+count(limitedReads)+
-		" reads per second", "recovery-of-a-crowd", "1",
-		"crowd", limitedDisk+crowdTime, lowerWins(seconds), choraleColumn, partitioned)
-	row("the same [on a disk without that limit]", "recovery-of-a-crowd", "1",
-		"crowd", crowdTime, lowerWins(seconds), choraleColumn, partitioned)
-	row("the same [with TLS and a token or password]", "recovery-of-a-crowd", "1",
-		"crowd", withTLS+crowdTime, lowerWins(seconds), choraleColumn, partitioned)
-	for _, l := range []crowdLoad{connectingForOne, connectingForTwenty} {
-		row(l.title()+", and [must connect first], with TLS", "recovery-of-a-crowd", "1",
-			"crowd", l.label+crowdTime, lowerWins(seconds), choraleColumn, partitioned, poolerColumn)
-	}
-
-	indexed := column{"postgres", "PostgreSQL, an index for this query"}
-	row("[one client recovers] a subtree of 4 million JSON messages, in Go, with TLS on "+limitedLink,
-		"one-large-recovery", "1",
-		"large", readerInGo.label()+largeLinkTime, lowerWins(seconds), choraleColumn, indexed, largeKafkaColumn)
-	row("[the server's CPU time] per message of that recovery", "one-large-recovery", "1",
-		"large", readerInGo.label()+largeServerCPU, lowerWins(microseconds), choraleColumn, indexed, largeKafkaColumn)
-	row("[40 services recover] a long history at once, and each can handle 20,000 messages per second: their total rate",
-		"many-large-recoveries", "1",
-		"services", readersOfAll.label()+servicesRate, higherWins(rounded), choraleColumn, indexed)
-
-	row("[publish] messages of 1 KiB under a lasting load, per second", "publishing", "3",
-		"lasting", "publish 1024 B: messages/s", higherWins(rounded), choraleColumn, syncedColumn, batchColumn)
-	row("[deliver live] at 5,000 messages per second, median delay", "live-delivery", "3",
-		"live", "deliver 5000/s live: p50, ms", lowerWins(milliseconds), choraleColumn, syncedColumn, defaultColumn)
-	row("[load] one entity, by reading its topic of five messages: loads per second", "loads", "3",
-		"loads", "load: per second", higherWins(rounded), threeNodesColumn, postgresColumn)
-
-	row("[beside Kafka]: publish messages of 1 KiB of JSON in a burst, per second", "kafka", "3",
-		"kafka", "publish JSON: messages/s", higherWins(rounded), choraleColumn, kafkaSyncedColumn)
-	stored = cell(millions, f["kafka"].value("chorale", crowdStored))
-	row("[beside Kafka]: 1,000 clients recover one account each, from "+stored+" messages", "kafka", "1",
-		"kafka", crowdTime, lowerWins(seconds), choraleColumn, accountsColumn)
-	return rows
 }

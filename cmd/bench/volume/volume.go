@@ -1,5 +1,5 @@
-// Package volume counts a server's reads from the disk, and limits them as a cloud volume does. It uses a control
-// group, and so needs Linux and root. The limit adds no latency and doesn't cover writes, so a real volume is harsher.
+// Package volume counts a server's reads from the disk, and limits them or its writes as a cloud volume does. It uses
+// a control group, and so needs Linux and root. A limit adds no latency, so a real volume is harsher.
 package volume
 
 import (
@@ -13,7 +13,7 @@ import (
 	"strings"
 )
 
-// bytesPerSecond goes with each limit on reads. Together with 3,000 reads, it is the baseline of Amazon's gp3.
+// bytesPerSecond goes with each limit. Together with 3,000 reads, it is the baseline of Amazon's gp3.
 const bytesPerSecond = 125 << 20
 
 // controller has the files of one version of control groups. The formats take the device and the limit.
@@ -22,6 +22,8 @@ type controller struct {
 	readsFile, readsFormat string
 	bytesFile, bytesFormat string
 	countFile, countRegexp string
+
+	writesFile, writesFormat string
 }
 
 var (
@@ -30,22 +32,21 @@ var (
 		readsFile: "blkio.throttle.read_iops_device", readsFormat: "%s %d",
 		bytesFile: "blkio.throttle.read_bps_device", bytesFormat: "%s %d",
 		countFile: "blkio.throttle.io_serviced", countRegexp: `(?m)^%s Read (\d+)`,
+		writesFile: "blkio.throttle.write_bps_device", writesFormat: "%s %d",
 	}
 	version2 = controller{
 		root:      "/sys/fs/cgroup",
 		readsFile: "io.max", readsFormat: "%s riops=%d",
 		bytesFile: "io.max", bytesFormat: "%s rbps=%d",
 		countFile: "io.stat", countRegexp: `(?m)^%s .*rios=(\d+)`,
+		writesFile: "io.max", writesFormat: "%s wbps=%d",
 	}
 )
 
 // During calls measure, and returns how many reads a process and its children have made from the disk of dir meanwhile.
 // It allows them iops reads per second. If iops is 0, there is no limit, and the count is 0 if it isn't available.
 func During(pid int, dir string, iops int, measure func() error) (reads uint64, err error) {
-	g := group{controller: version1}
-	if _, err := os.Stat(version1.root); err != nil {
-		g.controller = version2
-	}
+	g := newGroup()
 	defer g.remove()
 
 	err = g.create(pid, dir, iops)
@@ -60,11 +61,36 @@ func During(pid int, dir string, iops int, measure func() error) (reads uint64, 
 	return g.reads()
 }
 
+// LimitWrites calls measure, and meanwhile lets each of the processes write 125 MiB per second to the disk of dir. In
+// version 1 of control groups, the limit covers what a process syncs, but not what the kernel writes by itself.
+func LimitWrites(pids []int, dir string, measure func() error) error {
+	for _, pid := range pids {
+		g := newGroup()
+		defer g.remove()
+
+		err := g.create(pid, dir, 0)
+		if err == nil {
+			err = write(g.dir, g.writesFile, fmt.Sprintf(g.writesFormat, g.device, bytesPerSecond))
+		}
+		if err != nil {
+			return fmt.Errorf("limit the writes to the disk of %s: %w: run as root, on a local disk", dir, err)
+		}
+	}
+	return measure()
+}
+
 // group is a control group.
 type group struct {
 	controller
 	dir    string // empty until it exists
 	device string // such as 254:0
+}
+
+func newGroup() *group {
+	if _, err := os.Stat(version1.root); err != nil {
+		return &group{controller: version2}
+	}
+	return &group{controller: version1}
 }
 
 func (g *group) create(pid int, dataDir string, iops int) (err error) {
