@@ -54,6 +54,8 @@ async function answer(request, url) {
       if (!conversation) return [403, {error: "you aren't in this conversation"}];
 
       // Limit each user's rate here, and check the content.
+      if (text.trim() === "") return [400, {error: "the message is empty"}];
+
       const {sender = "", number = ""} = Object.fromEntries(url.searchParams);
       const wellFormed = /^[\w-]{1,64}$/.test(sender) && /^[1-9]\d{0,14}$/.test(number);
       if (!wellFormed) return [400, {error: "the message needs a sender and a number"}];

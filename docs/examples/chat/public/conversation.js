@@ -1,9 +1,22 @@
 import {callBackend, Sender} from "./backend.js";
 
 const pageSize = 50;
+const maxPayloadBytes = 50_000; // the backend takes 8,000 bytes of text, and JSON needs up to six bytes for each
 const timeFormat = new Intl.DateTimeFormat(undefined, {dateStyle: "medium", timeStyle: "short"});
 
 const fromTemplate = (id) => document.getElementById(id).content.firstElementChild.cloneNode(true);
+
+// Returns the author and the text of a message, or null if the backend can't have written it. Any program with the
+// right to publish can write to the topic, and an exception here would hide the whole conversation from all members.
+function parseContent(message) {
+  if (message.payload.length > maxPayloadBytes) return null;
+  try {
+    const {author, text} = message.json();
+    return typeof author === "string" && typeof text === "string" ? {author, text} : null;
+  } catch {
+    return null;
+  }
+}
 
 // Shows the messages of one topic, and sends new ones. All text goes through textContent, so it can't run a script.
 export class Conversation {
@@ -89,9 +102,11 @@ export class Conversation {
   }
 
   render(message) {
-    const {author, text} = JSON.parse(new TextDecoder().decode(message.payload)); // only the backend writes these
+    const content = parseContent(message);
+    const {author, text} = content ?? {author: "", text: "This message can't be shown."};
 
     const article = fromTemplate("message");
+    article.classList.toggle("foreign", !content);
     article.classList.toggle("own", author === this.session.user);
     article.querySelector("b").textContent = author;
     article.querySelector("time").textContent = timeFormat.format(message.time);

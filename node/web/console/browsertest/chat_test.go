@@ -48,6 +48,8 @@ func TestChat(t *testing.T) {
 	}
 	step("paging", c.paging)
 	step("hostile user", c.hostileUser)
+	step("foreign messages", c.foreignMessages)
+	step("only spaces", c.onlySpaces)
 	step("refused message", c.refusedMessage)
 	step("left page", c.leftPage)
 	step("killed node", c.killedNode)
@@ -174,6 +176,50 @@ func (c *chat) hostileUser(t *testing.T) {
 	post(c.bob, 2, `'","author":"alice'`)
 	post(c.alice, 1, `"my own number"`)
 	c.expect("bob: \uFFFD", `bob: ","author":"alice`, "alice: my own number")
+}
+
+// foreignMessages publishes what the backend would never write. The later steps page through these messages, too.
+func (c *chat) foreignMessages(t *testing.T) {
+	for _, payload := range []string{
+		"",
+		"not JSON",
+		"\xff\x00",
+		`{"author":"carol","text":"cut off`,
+		`null`,
+		`7`,
+		`["carol","an array"]`,
+		`{"order":7}`,
+		`{"author":"carol"}`,
+		`{"author":"alice","text":7}`,
+		`{"author":{"toString":null},"text":"can't become a string"}`,
+		`{"author":"carol","text":{"toString":null}}`,
+		strings.Repeat("[", 20_000) + strings.Repeat("]", 20_000),
+		`{"author":"carol","text":"` + strings.Repeat("x", 1_000_000) + `"}`,
+	} {
+		c.publish(t, "chat/1", payload, client.Header{Key: "\xff", Value: []byte("\xfe")})
+		c.general = append(c.general, ": This message can't be shown.")
+	}
+
+	// The backend's largest payload isn't foreign.
+	longest := `callBackend("POST", "message?topic=chat/1&sender=long&number=1", "\x01".repeat(8000))`
+	must.Equal(t, c.bob.try(longest), "ok")
+	c.expect("bob: " + strings.Repeat("\x01", 8000))
+
+	c.awaitEverywhere(t)
+	c.alice.load("?user=alice")
+	c.pageBack(c.alice)
+}
+
+func (c *chat) onlySpaces(t *testing.T) {
+	must.Equal(t, c.alice.try(`callBackend("POST", "message?topic=chat/1&sender=s&number=1", " \t\n")`), "denied")
+
+	c.alice.say(" \u00a0 ")
+	if c.alice.MustHas(openConversation + "input:valid") {
+		t.Error("the form accepts a message of spaces")
+	}
+	c.alice.fill("Message", " more than spaces")
+	c.alice.press(input.Enter)
+	c.expect("alice:  more than spaces")
 }
 
 func (c *chat) refusedMessage(t *testing.T) {
