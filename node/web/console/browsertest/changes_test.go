@@ -2,6 +2,7 @@ package browsertest
 
 import (
 	"fmt"
+	"strings"
 	"testing"
 	"time"
 
@@ -24,7 +25,10 @@ func TestChanges(t *testing.T) {
 
 	v.step(t, "policy", v.editPolicy)
 	v.step(t, "quota", v.editQuota)
+	v.step(t, "own quota", v.ownQuota)
 	v.step(t, "refusals", v.refusals)
+	v.step(t, "warnings", v.warnings)
+	v.step(t, "wording", v.wording)
 	v.step(t, "deletion", v.previewedDeletion)
 	v.step(t, "double click", v.doubleClick)
 	v.step(t, "outcome", v.outcome)
@@ -98,6 +102,34 @@ func (v visit) editQuota(t *testing.T) {
 	v.see("tbody", "77 ... of 1 MiB")
 }
 
+// seeRefusal opens a dialog, which must give a reason instead of offering the change.
+func (v visit) seeRefusal(label, reason string) {
+	v.browser.t.Helper()
+	v.ask(label, reason)
+	if !v.MustHas("dialog .notice.bad") || len(v.MustElements("dialog :enabled")) != 1 {
+		v.browser.t.Errorf("%s: the dialog says %s", label, v.text("dialog"))
+	}
+	v.click("Cancel")
+}
+
+func (v visit) ownQuota(t *testing.T) {
+	switchTo := func(secret string) {
+		v.click("Sign out")
+		v.see("h1", "Sign in")
+		v.signIn(secret)
+		v.see("h2", "Quotas")
+	}
+	secret := v.token(t, "team", admin.Rights{Admin: []string{"full/**"}})
+	_, err := admin.New(v.client).SetQuota(t.Context(), admin.Quota{Token: "team", Subscriptions: 5})
+	must.OK(t, err)
+
+	v.open("operate", "part", "quotas")
+	switchTo(secret)
+	v.seeRefusal("Remove the quota of the token team", "can't change its own quota")
+	v.seeRefusal("Remove the quota of full/**", "can set quotas only below full/**")
+	switchTo(v.operator)
+}
+
 // refusals gives each form what the cluster would refuse or misunderstand. The preview must say so.
 func (v visit) refusals(t *testing.T) {
 	for _, c := range []struct {
@@ -116,10 +148,65 @@ func (v visit) refusals(t *testing.T) {
 		for id, text := range c.fields {
 			v.set(id, text)
 		}
-		v.ask(c.button, c.want)
-		if !v.MustHas("dialog .notice.bad") {
-			t.Errorf("%v: the dialog says %s", c.fields, v.text("dialog"))
+		v.seeRefusal(c.button, c.want)
+	}
+
+	v.open("operate")
+	v.seeRefusal("Drain: n1", "n1 can't be drained now")
+	v.seeRefusal("Demote: n1", "n1 is the last voter")
+}
+
+// warnings previews changes that the cluster accepts, but that may be mistakes. Harmless ones must get no warning.
+func (v visit) warnings(t *testing.T) {
+	v.open("operate")
+	for _, c := range []struct{ part, subtree, id, value, want string }{
+		{"Settings", "", "topic_limit", "2", "topics already Messages to new topics will be refused"},
+		{"Settings", "", "topic_limit", "1000", ""},
+		{"Settings", "", "payload_limit", "2", "Payloads of more than 2 B will be refused"},
+		{"Settings", "", "payload_limit", "2MiB", ""},
+		{"Quotas", "ful/**", "subscriptions", "5", "No topic matches ful/**"},
+		{"Quotas", "full/**", "subscriptions", "5", ""},
+	} {
+		v.click(c.part)
+		if c.subtree != "" {
+			v.control("For").MustSelect("A subtree")
+			v.set("owner", c.subtree)
 		}
+		v.set(c.id, c.value)
+		v.ask("Preview", ": from ")
+		if got := v.text("dialog .warn"); !strings.Contains(got, c.want) || (c.want == "" && got != "") {
+			t.Errorf("%v: the warning is %q", c, got)
+		}
+		v.click("Cancel")
+		v.click("Members") // empties the form
+		v.see("h2", "Members")
+	}
+}
+
+// wording shows errors that are hard to bring about.
+func (v visit) wording(t *testing.T) {
+	const (
+		canceled = "rpc error: code = Canceled desc = grpc: the client connection is closing"
+		late     = "rpc error: code = DeadlineExceeded desc = context deadline exceeded"
+		dialing  = `rpc error: code = Unavailable desc = connection error: desc = "transport: Error while dialing: refused"`
+	)
+	v.open("cluster")
+	v.until("the names of the nodes", func() bool {
+		return v.MustEval(`async () => (await import("./console/format.js")).nodeNames.has("n1")`).Bool()
+	})
+	v.MustEval(`async () => void (await import("./console/format.js")).nodeNames.add("east")`)
+
+	for _, c := range []struct{ message, want string }{
+		{"n1 doesn't answer", "n1 doesn't answer"},
+		{"east doesn't answer", "east doesn't answer"},
+		{"shop/orders is deleted", "shop/orders is deleted"},
+		{"no leader: " + canceled + "; other nodes: n2", "No leader: the connection was closed; other nodes: n2"},
+		{"no leader: " + late, "No leader: no answer came in time"},
+		{"no leader: " + dialing, "No leader: refused"},
+		{"rpc error: code = Unavailable desc = this node is stopping", "This node is stopping"},
+	} {
+		got := v.MustEval(`async (message) => (await import("./console/dom.js")).failure({message}).textContent`, c.message)
+		must.Equal(t, got.Str(), c.want)
 	}
 }
 

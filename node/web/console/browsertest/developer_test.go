@@ -119,6 +119,11 @@ func (v visit) export(t *testing.T) {
 	v.audit("export")
 	v.click("Cancel")
 	v.checkExport(t, 3)
+
+	v.open("messages", "filter", "--export/nothing")
+	v.click("Export")
+	v.click("Download")
+	v.see("dialog .warn", "there is no file")
 }
 
 // checkExport compares the download of the current page with the output of the command that the dialog shows.

@@ -3,6 +3,7 @@ package browsertest
 import (
 	"flag"
 	"fmt"
+	"os"
 	"strings"
 	"syscall"
 	"testing"
@@ -23,8 +24,8 @@ func TestFreshness(t *testing.T) {
 	c := startNodes(t, procstest.Options{})
 	v := visit{browser: startBrowser(t, "http://"+c.Nodes[0].HTTP+"/"), cluster: c}
 	v.briefAudits = true
-	v.publish(t, "news/today", "first")
 
+	v.step(t, "empty", v.emptyCluster)
 	v.step(t, "tabs", v.manyTabs)
 	v.step(t, "frozen", v.frozen)
 	v.step(t, "latest", v.latestValue)
@@ -32,6 +33,7 @@ func TestFreshness(t *testing.T) {
 	v.step(t, "stored", v.stored)
 	v.step(t, "place", v.place)
 	v.step(t, "election", v.election)
+	v.step(t, "recreated", v.recreated)
 }
 
 // newTab opens a page in another window of the same browser, which counts as visible. It is closed after the step.
@@ -61,6 +63,15 @@ func (b *browser) seeNo(selector, text string) {
 	b.until(fmt.Sprintf("the end of %q in %s", text, selector), func() bool { return !b.has(selector, text) })
 }
 
+// emptyCluster also publishes the message that the later steps begin with.
+func (v visit) emptyCluster(t *testing.T) {
+	v.open("cluster")
+	v.see("main", "There are no messages to read. Publish one")
+	v.audit("empty")
+	v.publish(t, "news/today", "first")
+	v.seeNo("main", "There are no messages to read")
+}
+
 func (v visit) manyTabs(t *testing.T) {
 	var tabs []*browser
 	for range *tabCount {
@@ -71,6 +82,37 @@ func (v visit) manyTabs(t *testing.T) {
 	for _, tab := range tabs {
 		tab.see(".messages", "for all tabs")
 	}
+
+	v.frozenPeer(t, tabs)
+}
+
+// frozenPeer makes each report about the cluster slow, so that the requests of the tabs queue in the browser.
+func (v visit) frozenPeer(t *testing.T, tabs []*browser) {
+	for _, tab := range tabs {
+		tab.MustEval(`() => { location.hash = "#cluster" }`)
+		tab.see("main", "All is well")
+	}
+	for _, tab := range tabs { // a test that polls could miss a banner
+		tab.MustEval(`() => {
+			const banner = document.querySelector(".banner");
+			window.blamed = "";
+			new MutationObserver(() => blamed = banner.textContent.includes("n1") ? banner.textContent : blamed)
+				.observe(banner, {subtree: true, childList: true, characterData: true});
+		}`)
+	}
+
+	thaw := freeze(t, v.Nodes[2])
+	for _, tab := range tabs {
+		tab.see(".problems", "n3 ...paused")
+	}
+	for _, tab := range tabs {
+		if banner := tab.MustEval(`() => blamed`).Str(); banner != "" {
+			t.Errorf("a tab has blamed the healthy node: %s", banner)
+		}
+	}
+
+	thaw()
+	tabs[0].see("main", "All is well")
 }
 
 func (v visit) frozen(t *testing.T) {
@@ -116,13 +158,14 @@ func (v visit) latestValue(t *testing.T) {
 	v.see(latest, "This topic has no messages")
 }
 
-// burst lets messages arrive during a pause. The view must end with the newest, and must say if it leaves any out.
+// burst lets messages arrive during a pause. The view must end with the newest, and leave out only those that
+// don't fit into its 300 rows.
 func (v visit) burst(t *testing.T) {
 	for _, c := range []struct {
 		messages int
 		search   string
 		skips    bool
-	}{{120, "", false}, {200, "", false}, {201, "number", true}} {
+	}{{120, "", false}, {299, "", false}, {301, "number", true}} {
 		name := fmt.Sprint("burst/", c.messages)
 		v.open("messages", "filter", name+"/**", "search", c.search)
 		v.see("main", "Live")
@@ -136,7 +179,7 @@ func (v visit) burst(t *testing.T) {
 		v.publish(t, name, "last number")
 		v.see(".messages li", "last number")
 		rows := len(v.MustElements(".messages summary"))
-		if v.has("main", "too fast") != c.skips || (!c.skips && rows != c.messages+1) {
+		if v.has("main", "Too many messages") != c.skips || (!c.skips && rows != c.messages+1) {
 			t.Errorf("after %d messages, there are %d rows: %.2000s", c.messages, rows, v.text("main"))
 		}
 	}
@@ -178,7 +221,7 @@ func (v visit) place(t *testing.T) {
 		t.Error("the page has jumped to the top")
 	}
 
-	v.open("messages", "filter", "burst/201", "from", "first")
+	v.open("messages", "filter", "burst/301", "from", "first")
 	v.click("Read more")
 	v.see("main", "200 messages so far")
 	v.MustEval(`() => { location.hash = "#layout" }`)
@@ -191,7 +234,7 @@ func (v visit) place(t *testing.T) {
 	v.control("Time zone").MustSelect("UTC")
 	v.MustElement("#topic").MustType(input.Enter)
 	v.see("details [role=status]", "Published as")
-	if got, err := v.client.Get(t.Context(), "burst/201", client.GetOptions{}); string(got.Payload) != "a draft" {
+	if got, err := v.client.Get(t.Context(), "burst/301", client.GetOptions{}); string(got.Payload) != "a draft" {
 		t.Errorf("published %q: %v", got.Payload, err)
 	}
 }
@@ -203,4 +246,20 @@ func (v visit) election(t *testing.T) {
 	v.see("main", "leader")
 	thaw()
 	v.see("main", "Slide back in time...This level")
+}
+
+// recreated replaces the cluster by an empty one, at the same addresses. A live view can't continue there.
+func (v visit) recreated(t *testing.T) {
+	v.open("messages", "filter", "news/**")
+	v.see("main", "Live...later")
+	for _, n := range v.Nodes {
+		must.OK(t, n.Kill())
+		must.OK(t, os.RemoveAll(n.Dir))
+	}
+	must.OK(t, v.Start(t.Context()))
+
+	v.see("main", "Stopped...another cluster...Reload the page")
+	if v.has("main", "Resume") {
+		t.Error("the page offers to resume")
+	}
 }

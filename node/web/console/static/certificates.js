@@ -69,12 +69,15 @@ function askToRevoke(c) {
     action: "Revoke",
     typed: c.name,
     async preview() {
-      await post("revocations", {fingerprint, dry_run: true});
+      const {certificates} = await post("revocations", {fingerprint, dry_run: true});
+      if (certificates.every((found) => found.revoke_time)) throw new Error("the certificate is revoked already");
+
       const effects = [
         "All nodes refuse it, and any other certificate with the same key. Its connections end.",
         c.former_nodes.length > 0 && "The node also had the gossip key. If others may have it now, change it.",
       ];
-      return {effects, run: () => post("revocations", {fingerprint}).then(() => "The certificate was revoked.")};
+      const run = () => post("revocations", {fingerprint}).then(() => "The certificate was revoked.");
+      return {effects, basis: fingerprint, run}; // with a basis, the confirmation checks again
     },
   });
 }

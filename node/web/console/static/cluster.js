@@ -2,7 +2,7 @@
 
 import {get} from "./api.js";
 import {chart, watchCluster} from "./chart.js";
-import {card, h, meter, notice, soft, table, tiles} from "./dom.js";
+import {card, h, link, meter, notice, soft, table, tiles} from "./dom.js";
 import {bytes, compact, count, digits, duration, plural, sum} from "./format.js";
 import {inBackground, refreshing, ticking} from "./freshness.js";
 import {lag, lagSince, members, messagesAfter, problems, role, stateBadge} from "./health.js";
@@ -50,7 +50,8 @@ export function clusterPage({caller, signal}) {
       [loadCluster(), get("subscriptions", {plain: true, limit: 1}, signal), loadGroups(), loadStored()]);
     plots.forEach((plot) => plot.draw(members(cluster)));
     return [
-      verdict(cluster, problems(cluster, subscriptions, ofGroups)), h("div.if-fresh", totals(cluster, stored)),
+      verdict(cluster, problems(cluster, subscriptions, ofGroups)),
+      h("div.if-fresh.stack", totals(cluster, stored), stored?.high === 0 && caller.writable.length > 0 && emptyHint()),
       nodeTable(cluster)
     ];
   };
@@ -64,6 +65,9 @@ async function storedMessages({readable}, signal) {
   const {total} = await get("explain", {filter: readable, from: "first"}, signal);
   return {...total.messages, all: readable.includes("**")};
 }
+
+const emptyHint = () => notice("plain", h("strong", "There are no messages to read."), " Publish one on the page ",
+  h("a", {href: link("messages")}, "Messages"), ", or with ", h("code", "chorale publish"), ".");
 
 function messageTile(cluster, status, stored) {
   const newest = messagesAfter(cluster, 0) > 0 && ["newest ", ticking(status.last_time)];

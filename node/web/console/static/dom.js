@@ -1,6 +1,6 @@
 // Elements, and the parts that all pages share. Strings only ever become text nodes, so data can't turn into markup.
 
-import {capital} from "./format.js";
+import {capital, withoutRpcNoise} from "./format.js";
 
 // h creates an element: h("a.button", {href}, "text"). The attributes are optional. Children can be nested lists, and
 // null, undefined, false and "" are left out.
@@ -73,7 +73,12 @@ export const card = (title, about, ...children) =>
 // A tone is "good", "warn", "bad" or "plain".
 export const badge = (tone, text) => h(`span.badge.${tone}`, text);
 export const notice = (tone, ...children) => h(`div.notice.${tone}`, {role: tone === "bad" && "alert"}, children);
-export const failure = (error) => notice("bad", capital(error.message.replace(/^denied: /, "")));
+
+// needsReload reports whether a read can never continue, because the cluster was created anew or has lost messages.
+export const needsReload = (error) => ["OTHER_CLUSTER", "POSITION_LOST"].includes(error.code);
+
+export const failure = (error) => notice("bad", capital(withoutRpcNoise(error.message).replace(/^denied: /, "")),
+  needsReload(error) && ". Reload the page to see the messages that the cluster has now.");
 
 // levels prepares a topic or a filter for a table. If its column is narrow, the name breaks after a slash, and not in
 // the middle of a word. A level of more than 24 characters may break anywhere, so that the table still fits the page.

@@ -2,7 +2,7 @@
 
 import {subscribe} from "./api.js";
 import {confirmChange} from "./confirm.js";
-import {download, h, update} from "./dom.js";
+import {download, h, notice, update} from "./dom.js";
 import {bytes, plural, shellWords} from "./format.js";
 
 // The browser holds the file until it is complete, so its size is limited.
@@ -70,7 +70,7 @@ async function exportMessages(parameters, signal, report) {
     if (lines.length > 1 << 20) flush();
   }
   flush();
-  if (messages === 0) return "No message matches, so there is no file.";
+  if (messages === 0) return notice("warn", "No message matches, so there is no file.");
   download(new Blob(chunks), "messages.jsonl");
   return [
     `messages.jsonl has ${plural(messages, "message")} (${bytes(size)}).`,

@@ -9,7 +9,21 @@ export const compact = (n) => n.toLocaleString("en", {notation: "compact", maxim
 
 export const plural = (n, noun) => `${count(n)} ${noun}${n === 1 ? "" : "s"}`;
 
-export const capital = (text) => text.charAt(0).toUpperCase() + text.slice(1);
+// nodeNames has the IDs of the nodes that the page knows.
+export const nodeNames = new Set();
+
+// capital begins a sentence, unless its first word is a name such as n1 or shop/orders. "N1" would be another node.
+export function capital(text) {
+  const [word] = text.split(" ", 1), isName = nodeNames.has(word) || /[\d/_]/.test(word);
+  return isName ? text : text.charAt(0).toUpperCase() + text.slice(1);
+}
+
+// withoutRpcNoise rewrites the part of a node's error that comes from gRPC, if a call to another node has failed.
+export const withoutRpcNoise = (text) =>
+  text.replace(/rpc error: .*Error while dialing: ([^"]*)"/, "$1")
+    .replace(/rpc error: code = Canceled desc = [^;]*/, "the connection was closed")
+    .replace(/rpc error: code = DeadlineExceeded desc = [^;]*/, "no answer came in time")
+    .replace(/rpc error: code = \w+ desc = /g, "");
 
 export const percent = (share) => (share > 0 && share < 0.01 ? "<1 %" : `${Math.round(100 * share)} %`);
 

@@ -3,7 +3,7 @@
 
 import {get, node, sleep} from "./api.js";
 import {failure, h, notice, update} from "./dom.js";
-import {ago, timestamp} from "./format.js";
+import {ago, nodeNames, timestamp} from "./format.js";
 
 // In milliseconds. The banner appears at most heartbeatPause + patience + 1000 after the node has frozen.
 const heartbeatPause = 2000, patience = 5000;
@@ -21,8 +21,16 @@ const idle = {
 };
 let heartbeat = idle;
 
-// Any answer counts, because a heartbeat can wait in the browser for a free connection.
-const isSilent = () => heartbeat.failed > node.heard || Date.now() > Math.max(heartbeat.sent, node.heard) + patience;
+// A heartbeat can wait in the browser for one of the six connections that all tabs share. If another node is frozen,
+// each report about the cluster takes 2 s, and ten tabs make that wait longer than the patience. So any answer shows
+// that this node runs, even one to another tab.
+const otherTabs = new BroadcastChannel("chorale.heard");
+let heardElsewhere = 0;
+otherTabs.onmessage = ({data}) => (heardElsewhere = Math.max(heardElsewhere, data));
+setInterval(() => otherTabs.postMessage(node.heard), 1000);
+
+const isSilent = () =>
+  heartbeat.failed > node.heard || Date.now() > Math.max(heartbeat.sent, node.heard, heardElsewhere) + patience;
 const isLate = (loop) => loop.error !== undefined || Date.now() > loop.due + patience;
 
 // ticking shows the age of a time, and keeps it up to date without the node.
@@ -34,7 +42,7 @@ function judge() {
   document.querySelectorAll("time.ago").forEach((time) => update(time, ago(time.dateTime)));
 
   const since = Math.min(node.heard, ...old.map((part) => part.loaded));
-  const title = silent ? `${node.name} doesn't answer` : `${node.name} hasn't refreshed this page`;
+  const title = silent ? `${node.name} doesn't answer` : "This page is out of date";
   update(banner,
     (silent || old.length > 0) &&
       notice("bad", h("strong", title), " What you see is from ",
@@ -54,6 +62,7 @@ export async function watchNode(signal) {
     mine.sent = Date.now();
     const answer = await get("status", {members_only: true}, signal).catch((error) => error);
     node.name = answer.node_id ?? node.name;
+    answer.members?.forEach((member) => nodeNames.add(member.node_id));
     [mine.sent, mine.failed] = [Infinity, answer.unanswered ? Date.now() : 0];
     judge();
     await sleep(heartbeatPause);

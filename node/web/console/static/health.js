@@ -1,7 +1,7 @@
 // What the overview of the cluster means: which nodes count, and what is wrong.
 
 import {badge, link} from "./dom.js";
-import {ago, bytes, capital, count, duration, plural} from "./format.js";
+import {ago, bytes, capital, count, duration, plural, withoutRpcNoise} from "./format.js";
 
 // members returns the nodes of the cluster. It leaves out a node that was removed or hasn't joined yet, unless that
 // node has reported its status.
@@ -57,8 +57,6 @@ export function stateBadge(cluster, node) {
   return lag(cluster, node) > 0 ? badge("warn", "Lagging") : badge("good", "Ready");
 }
 
-const grpcNoise = /rpc error: .*Error while dialing: (.*)"$/;
-
 const tones = ["bad", "warn", "plain"];
 
 const runbook = (name) => `docs/how-to/runbooks/${name}.md`;
@@ -109,7 +107,7 @@ function reported(cluster) {
       const href = kind.includes("disk") ? link("operate", {part: "retention"}) : undefined;
       found.set(summary,
         problem({critical: "bad", warning: "warn"}[severity] ?? "plain", sentence(summary),
-          `${sentence(text.replace(grpcNoise, "$1"))}.`, href));
+          `${sentence(withoutRpcNoise(text))}.`, href));
     }
   }
   return found.values();

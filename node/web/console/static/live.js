@@ -1,13 +1,14 @@
 // The live view of the Messages page. It asks for the new messages once per second, and holds no connection meanwhile.
 
 import {subscribe} from "./api.js";
-import {badge, empty, h, link, update} from "./dom.js";
+import {badge, empty, h, link, needsReload, update} from "./dom.js";
 import {keepFresh} from "./freshness.js";
 import {listing, pages, row} from "./listing.js";
 import {searchFailure} from "./search.js";
 
-// The view reads at most twice liveLimit messages per second, and keeps liveRows of them.
-const liveLimit = 100, liveRows = 300;
+// Each second, the view reads the next messages, and if there are more, the newest ones. Together they can fill the
+// list, so the view leaves out only what wouldn't fit.
+const nextLimit = 100, newestLimit = 200, liveRows = nextLimit + newestLimit;
 
 const isMessage = ({event}) => event === "message";
 
@@ -46,7 +47,7 @@ export function liveView(selection, parameters, exporting, signal) {
   // readOn shows the next messages, and reports whether that were all.
   async function readOn(stop) {
     let messages = 0;
-    for await (const event of read({...start, limit: liveLimit}, stop)) {
+    for await (const event of read({...start, limit: nextLimit}, stop)) {
       stop.throwIfAborted();
       if (event.event === "opened" && seq === undefined) {
         older.restart({until: event.after_seq});
@@ -56,16 +57,16 @@ export function liveView(selection, parameters, exporting, signal) {
       messages += isMessage(event);
       add(row(event, pause));
     }
-    return messages < liveLimit;
+    return messages < nextLimit;
   }
 
   // skipToNewest shows the newest messages. It reads them backward, and so finds out whether it leaves any out.
   async function skipToNewest(stop) {
     const newest = [];
     let skipped = false;
-    for await (const event of read({backward: true, limit: liveLimit + 1}, stop)) {
+    for await (const event of read({backward: true, limit: newestLimit + 1}, stop)) {
       if (!isMessage(event) && event.event !== "deleted") continue;
-      skipped = isMessage(event) && event.seq > seq && newest.filter(isMessage).length === liveLimit;
+      skipped = isMessage(event) && event.seq > seq && newest.filter(isMessage).length === newestLimit;
       if (skipped || event.seq <= seq) break;
       newest.unshift(event);
     }
@@ -74,7 +75,7 @@ export function liveView(selection, parameters, exporting, signal) {
 
     const href = link("messages", {...parameters, from: seq + 1});
     if (skipped)
-      add(h("li.gap", "Messages come too fast to show all. ", h("a", {href}, `Read on from #${seq + 1}`), "."));
+      add(h("li.gap", "Too many messages have arrived to show all. ", h("a", {href}, `Read on from #${seq + 1}`), "."));
     newest.forEach((event) => add(row(event, pause)));
     seq = newest.at(-1).seq;
     start = {after: seq};
@@ -92,6 +93,7 @@ export function liveView(selection, parameters, exporting, signal) {
         if (stop.aborted || error.retry) throw error;
         pause();
         show(badge("bad", "Stopped"));
+        button.hidden = needsReload(error);
         trouble.replaceChildren(searchFailure(error));
       }
     }

@@ -6,7 +6,7 @@ import {certificatesCard} from "./certificates.js";
 import {confirmChange} from "./confirm.js";
 import {deletionCard} from "./deletion.js";
 import {card, field, form, h, link, notice, soft, table, textInput} from "./dom.js";
-import {plural} from "./format.js";
+import {plural, withoutRpcNoise} from "./format.js";
 import {refreshing} from "./freshness.js";
 import {majority, members, role, sighting, stateBadge, voters} from "./health.js";
 import {quotasCard} from "./quotas.js";
@@ -72,6 +72,8 @@ function memberTable(cluster, caller) {
 }
 
 const votes = (node) => node.member.desired_role === "voter";
+const isVoter = (cluster, id) => voters(cluster).some((node) => node.member.node_id === id);
+const tryRemoval = (id) => post(`members/${id}`, {change: "remove", dry_run: true});
 
 // changes describes the buttons of a node. Each function "consequences" receives a fresh overview of the cluster, and
 // may throw if the cluster would refuse the change.
@@ -80,35 +82,47 @@ const changes = [
     label: () => "Make leader",
     name: () => "lead",
     applies: (node) => node.member.healthy && node.member.role === "voter" && !node.member.leader,
-    consequences: (cluster, id) =>
-      [`${cluster.leader_id} hands the leadership to ${id}.`, "Publishers wait for a moment. No message is lost."],
+    consequences: (cluster, id) => [`${cluster.leader_id} hands the leadership to ${id}.`,
+      "Publishers wait for a moment. No message is lost."],
     report: (id) => `${id} is the leader.`,
   },
   {
     label: () => "Drain",
     name: () => "drain",
     applies: (node) => node.status,
-    consequences: (cluster, id) => [
-      `${id} answers its open publishes, sends its subscribers to other nodes, and stops.`,
-      ...departure(cluster, id),
-      tolerance(voters(cluster), id),
-      "It stays a member. Start it again when you are done, and it catches up. A supervisor such as " +
-        "Kubernetes may start it at once.",
-    ],
+    consequences(cluster, id) {
+      // A drain has no dry run. This is the rule of Voters.MayStop.
+      const {safe, state, faults} = forecast(voters(cluster), id);
+      if (!safe && isVoter(cluster, id)) throw new Error(`${id} can't be drained now: ${state}.${faults}`);
+
+      return [
+        `${id} answers its open publishes, sends its subscribers to other nodes, and stops.`,
+        ...departure(cluster, id),
+        tolerance(voters(cluster), id),
+        "It stays a member. Start it again when you are done, and it catches up. A supervisor such as " +
+          "Kubernetes may start it at once.",
+      ];
+    },
     report: (id) => `${id} is stopping.`,
   },
   {
     label: (node) => (votes(node) ? "Demote" : "Promote"),
     name: (node) => (votes(node) ? "demote" : "promote"),
     applies: () => true,
-    consequences: (cluster, id, node) => votes(node)
-      ? [
+    async consequences(cluster, id, node) {
+      if (!votes(node))
+        return [`${id} votes as soon as it has caught up.`, tolerance([...otherVoters(cluster, id), node])];
+
+      // A demotion has no dry run. It has the checks of a removal, except that the node keeps its copy of the files.
+      if (isVoter(cluster, id))
+        await tryRemoval(id).catch((error) => error.code === "LAST_COPY" || Promise.reject(error));
+      return [
         wrongNode(cluster, node),
         `${id} becomes a non-voter. It keeps all messages and serves clients, but it doesn't vote. You ` +
           "can promote it again.",
         tolerance(otherVoters(cluster, id)),
-      ]
-      : [`${id} votes as soon as it has caught up.`, tolerance([...otherVoters(cluster, id), node])],
+      ];
+    },
     report: (id) => `The role of ${id} is changing.`,
   },
   {
@@ -117,9 +131,9 @@ const changes = [
     permanent: true,
     applies: () => true,
     async consequences(cluster, id, node) {
-      await post(`members/${id}`, { change: "remove", dry_run: true });
-      const lacking = members(cluster).filter((other) =>
-        other.member.node_id !== id && other.status?.history.missing_files > 0);
+      await tryRemoval(id);
+      const lacking =
+        members(cluster).filter((other) => other.member.node_id !== id && other.status?.history.missing_files > 0);
       return [
         wrongNode(cluster, node),
         !node.status && `${id} is down. ${sighting(node)}`,
@@ -133,8 +147,9 @@ const changes = [
         node.status && votes(node) && otherVoters(cluster, id).length < 3 &&
           "To replace it without that risk, add the new node first, and wait until it votes.",
         lacking.length > 0 &&
-          h("strong", `${lacking[0].member.node_id} still lacks files. ` +
-            `Wait until it has them: ${id} may have the only copy.`),
+          h("strong",
+            `${lacking[0].member.node_id} still lacks files. ` +
+              `Wait until it has them: ${id} may have the only copy.`),
         location.protocol === "https:" && "Its certificate keeps all rights until you revoke it under Certificates.",
         "Afterwards you can shut down its machine.",
       ];
@@ -151,8 +166,11 @@ function ask(change, node) {
     typed: change.permanent && id,
     async preview() {
       const cluster = await get("cluster"), current = cluster.nodes.find((other) => other.member.node_id === id);
+      // The table may be a few seconds old.
+      const outdated = current && (change.name(current) !== change.name(node) || !change.applies(current));
+      if (outdated) throw new Error(`the role or the state of ${id} has changed meanwhile: check the table again`);
+
       return {
-        // The table may be a few seconds old.
         effects: await change.consequences(cluster, id, {...node, status: current?.status}),
         basis: voters(cluster).map(({member}) => [member.node_id, member.healthy]),
         drift: "The voters or their health have changed.",
@@ -178,20 +196,24 @@ const departure = (cluster, id) => [id === cluster.leader_id && "It is the leade
   id === cluster.node_id && "It serves this console. Continue in the console of another node.",
 ];
 
-// tolerance says how many more failures the listed voters can survive. The optional argument stopping is the ID of a
-// voter that is about to stop. It only describes: the cluster decides whether it refuses the change.
-function tolerance(list, stopping) {
+// forecast describes the health of the listed voters. The optional argument stopping is the ID of a voter that is about
+// to stop. "safe" means that a majority is healthy, and "faults" has a sentence for each voter that isn't.
+function forecast(list, stopping) {
   const staying = list.map((node) => node.member).filter((member) => member.node_id !== stopping);
   const healthy = staying.filter((member) => member.healthy).length, needed = majority(list.length);
-  const state = `${healthy} of ${plural(list.length, "voter")} would be healthy, and the cluster needs ${needed}`;
+  const fault = (member) => (member.unhealthy ? ` ${member.node_id} ${withoutRpcNoise(member.unhealthy)}.` : "");
+  return {
+    safe: healthy >= needed,
+    spare: healthy + staying.filter((member) => member.copying).length - needed,
+    state: `${healthy} of ${plural(list.length, "voter")} would be healthy, and the cluster needs ${needed}`,
+    faults: staying.map(fault).join(""),
+  };
+}
 
-  if (healthy < needed) {
-    const reasons =
-      staying.filter((member) => member.unhealthy).map((member) => ` ${member.node_id} ${member.unhealthy}.`);
-    return notice("warn", h("strong", `This isn't safe now: ${state}.`), reasons.join(""));
-  }
-
-  const spare = healthy + staying.filter((member) => member.copying).length - needed;
+// tolerance says how many more failures the voters of a forecast can survive.
+function tolerance(list, stopping) {
+  const {safe, spare, state, faults} = forecast(list, stopping);
+  if (!safe) return notice("warn", h("strong", `This isn't safe now: ${state}.`), faults);
   if (spare === 0) return h("strong", `${state}. One more failure would stop it.`);
   return `${state}. It would survive ${plural(spare, "more failure")}.`;
 }

@@ -114,13 +114,14 @@ async function storedBytes(scope, old) {
   return (await get("explain", {filter, from: "first"})).total.bytes.estimate;
 }
 
-// excesses warns of each new limit that is already reached.
-async function excesses(scope, old, {stored_bytes, topics}) {
+// warnings names each new limit that is already reached, and a subtree that may be mistyped.
+async function warnings(scope, old, {stored_bytes, topics}) {
   const warn = (title, text) => notice("warn", h("strong", title), " ", text);
   const stored = stored_bytes > 0 ? await storedBytes(scope, old) : 0;
-  const prefix = topics > 0 && scope.subtree?.replace(/\/?\*\*$/, "");
-  const existing = prefix ? (await get("tree", {prefix, limit: 1})).total.topics : 0;
+  const prefix = scope.subtree?.replace(/\/?\*\*$/, "");
+  const existing = prefix && (await get("tree", {prefix, limit: 1})).total.topics;
   return [
+    existing === 0 && warn(`No topic matches ${scope.subtree}`, "Check its spelling, unless its topics come later."),
     stored > 0 && stored >= stored_bytes &&
       warn(`${bytes(stored)} are stored already`, "New messages will be refused."),
     existing > 0 && existing >= topics &&
@@ -137,7 +138,7 @@ function askToSet(values, editor) {
     await post("quotas", {...request, dry_run: true});
     return {
       effects: [
-        ...await excesses(scope, old, newValues(changes)),
+        ...await warnings(scope, old, newValues(changes)),
         ...changes.map(describeChange),
         scope.default
           ? "Each token that an operator creates from now on gets a copy, unless it administers **. Existing " +
@@ -160,8 +161,13 @@ function askToRemove(quota) {
   const scope = scopeOf(quota);
   async function preview() {
     const old = await current(scope);
-    const effects = limits.filter(({name}) => old[name])
-                      .map((limit) => describeChange({...limit, before: old[limit.name], after: 0}));
+    const changes =
+      limits.filter(({name}) => old[name]).map((limit) => ({...limit, before: old[limit.name], after: 0}));
+    if (changes.length === 0) throw new Error(`the quota of ${owner(scope)} has already been removed`);
+    // A DELETE has no dry run, but it needs the same rights as setting each limit to 0.
+    await post("quotas", {...scope, ...changeParameters(changes), dry_run: true});
+
+    const effects = changes.map(describeChange);
     const run = () => remove("quotas", scope).then(removed(`The quota of ${owner(scope)} was removed.`));
     return {effects, basis: effects, run};
   }

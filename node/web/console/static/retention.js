@@ -2,7 +2,7 @@
 
 import {get, post, remove} from "./api.js";
 import {confirmChange, impactNotice, missNotice, removed} from "./confirm.js";
-import {card, empty, field, form, h, levels, nameInput, soft, table} from "./dom.js";
+import {card, empty, field, form, h, levels, nameInput, notice, soft, table} from "./dom.js";
 import {bytes, exactDuration, plural} from "./format.js";
 import {refreshing} from "./freshness.js";
 import {
@@ -92,16 +92,15 @@ function askToSet(values, editor) {
       age && `are older than ${durations.format(age)}`, size && `exceed ${sizes.format(size)}`,
       last && `aren't among the last ${counts.format(last)} of their topic`
     ].filter(Boolean).join(" or ");
+    const loss = `About ${plural(messages.estimate, "message")} (${bytes(freed.estimate)}) would be deleted now.`;
     return {
       effects: [
         missNotice(warning),
+        messages.high > 0 && notice("warn", h("strong", loss)), // the impacts refer to these messages as "them"
         impactNotice(impacts),
         ...changes.map(describeChange),
         ...kept.map((limit) => `${limit.label}: stays at ${limitText(limit, old[limit.name])}.`),
-        messages.high === 0
-          ? "No message would be deleted now."
-          : h("strong",
-              `About ${plural(messages.estimate, "message")} (${bytes(freed.estimate)}) would be deleted now.`),
+        messages.high === 0 && "No message would be deleted now.",
         `From now on, the oldest messages of ${filter} are deleted when they ${conditions}.`,
         "Deleted messages can't be restored. Subscribers that haven't read them miss them.",
       ],

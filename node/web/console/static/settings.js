@@ -2,7 +2,8 @@
 
 import {get, post} from "./api.js";
 import {confirmChange} from "./confirm.js";
-import {card, form, h, table} from "./dom.js";
+import {card, form, h, notice, table} from "./dom.js";
+import {exactBytes, plural} from "./format.js";
 import {refreshing} from "./freshness.js";
 import {
   changedLimits,
@@ -12,6 +13,7 @@ import {
   describeChange,
   durations,
   limitFields,
+  newValues,
   sizes,
   switches
 } from "./limits.js";
@@ -55,15 +57,15 @@ const settings = [
   },
 ];
 
-async function current(signal) {
-  const {settings} = await get("status", {}, signal);
-  if (!settings) throw new Error("this node hasn't joined a cluster yet");
-  return settings;
+async function memberStatus(signal) {
+  const status = await get("status", {}, signal);
+  if (!status.settings) throw new Error("this node hasn't joined a cluster yet");
+  return status;
 }
 
 export function settingsCard({caller, signal}) {
   const render = async () => {
-    const values = await current(signal);
+    const values = (await memberStatus(signal)).settings;
     return table(
       [
         {title: "Setting", cell: (s) => h("strong", s.label)},
@@ -79,14 +81,29 @@ export function settingsCard({caller, signal}) {
     editor || h("p.about", "To change a setting, you need a token that operates the cluster."));
 }
 
+// refusalWarnings warns of each new limit that can refuse messages which the cluster accepts now.
+function refusalWarnings(status, {payload_limit, topic_limit}) {
+  const warn = (title, text) => notice("warn", h("strong", title), " ", text);
+  return [
+    payload_limit < status.settings.payload_limit &&
+      warn(`Payloads of more than ${exactBytes(payload_limit)} will be refused`, "Check what your publishers send."),
+    topic_limit <= status.topics &&
+      warn(`The cluster has ${plural(status.topics, "topic")} already`, "Messages to new topics will be refused."),
+  ];
+}
+
 function askToChange(values, editor) {
   async function preview() {
-    const changes = await changedLimits(settings, await current(), values), request = changeParameters(changes);
+    const status = await memberStatus();
+    const changes = await changedLimits(settings, status.settings, values), request = changeParameters(changes);
     if (changes.length === 0) throw new Error("nothing would change: enter a new value");
     if (changes.some((change) => change.after === 0)) throw new Error("a setting can't be 0: enter a higher value");
     await post("settings", {...request, dry_run: true});
     return {
-      effects: changes.map((change) => [h("strong", describeChange(change)), " ", change.about]),
+      effects: [
+        ...refusalWarnings(status, newValues(changes)),
+        ...changes.map((change) => [h("strong", describeChange(change)), " ", change.about]),
+      ],
       basis: changes,
       run: () => post("settings", request).then(() => "The settings are changed on all nodes."),
     };
