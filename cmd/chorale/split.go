@@ -26,17 +26,15 @@ import (
 	"github.com/spf13/cobra"
 )
 
-const splitLong = `Compaction distributes the topics over data files, which are called stores. This command compares
-two ways to do that for the same messages: by the first three levels of the topic names, and
-adaptively by the volume of each subtree, which is what Chorale does. More stores waste less with
-any split, so the first comparison allows both the same number. The results for the number of
-stores that a node makes, or that you set with --stores, come next.
+const splitLong = `Compaction distributes the topics over data files, which are called stores. Chorale does that
+adaptively, by the volume of each subtree. This command shows what that split saves, compared with
+no split, and with a store for each combination of the first three levels of the topic names.
 
-The command measures waste, or read amplification: the bytes of other topics that a client must
-read to get the messages of one topic. It calculates the waste for two kinds of reader. The first
-reads whole stores, as in Aria, the system whose design Chorale follows. The second is Chorale's
-own, which decodes only the blocks of a store that contain its topic. The command finds these
-blocks in the indexes of real files, as "chorale explain" does.
+For each split, it prints the number of stores, and how many bytes the erasure of one topic rewrites
+on average: the rest of that topic's store. It also measures waste, or read amplification: the bytes
+of other topics that a reader of one topic decodes. It finds the reader's blocks in the indexes of
+real files, as "chorale explain" does. --json adds the waste of a reader of whole stores, as in
+Aria, the system whose design Chorale follows.
 
 FILE is an export or a sample stream; see "chorale import --help". --article generates the example
 of the article about Aria. The command writes the messages with the code of a node, and merges them
@@ -72,7 +70,7 @@ func newSplitCmd() *cobra.Command {
 	p.settings = compactor.DefaultSettings()
 	cmd := &cobra.Command{
 		Use:     "split FILE|- | --article | --live",
-		Short:   "Compare two ways to distribute topics over data files",
+		Short:   "Show what the split of topics into data files saves",
 		Long:    splitLong,
 		Example: splitExample,
 		Args:    cobra.MaximumNArgs(1),
@@ -88,7 +86,7 @@ func newSplitCmd() *cobra.Command {
 	f.Var((*cli.Size)(&p.settings.StoreBytes), "store-size", "with FILE, target size of compacted files")
 	f.IntVar(&p.stores, "stores", 0, "let the adaptive split make up to `n` data files, of any size")
 	f.BoolVar(&p.json, "json", false, "print JSON")
-	f.StringVar(&p.html, "html", "", "draw both splits and their read amplification in this HTML `file`")
+	f.StringVar(&p.html, "html", "", "draw the splits and their results in this HTML `file`")
 	return cmd
 }
 
@@ -263,7 +261,7 @@ func (p *splitCmd) ofNode(ctx context.Context) (comparison layout.Comparison, er
 	var cutsNote string
 	h.Cuts, cutsNote = newestCuts(ranges)
 	if len(ranges) == 0 {
-		h.Notes = []string{cutsNote, "All messages are read from memory, so there are no blocks to measure."}
+		h.Notes = []string{cutsNote, "All messages are read from memory, so the waste of readers wasn't measured."}
 		return layout.Compare(ctx, h)
 	}
 

@@ -35,7 +35,8 @@ const (
 
 // ArticleNotes tells the user which parts of the article's tree are assumed.
 var ArticleNotes = []string{
-	"The sizes 2.72 GB, 28.5 MB and 10 MB are from the article about Aria.",
+	"The sizes 2.72 GB, 28.5 MB and 10 MB are from the article about Aria, the system whose design Chorale follows.",
+	"Aria reads whole stores, so its reader of a topic wastes as much as Chorale's erasure of that topic rewrites.",
 	"We assumed the names, the six small topics, and evenly mixed messages of 1 kB.",
 	"Aria bundles all small topics, but Chorale bundles only neighbours.",
 }

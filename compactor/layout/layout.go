@@ -1,6 +1,6 @@
-// Package layout compares two ways to split a topic tree into stores: by the first three levels, and adaptively. It
-// measures waste: the bytes of other topics that a reader of one topic must pass over. `chorale split` prints the
-// result.
+// Package layout compares ways to split a topic tree into stores: adaptively, by the first three levels, and not at
+// all. It measures what an erasure rewrites (outcome.go), and waste: the bytes of other topics that a reader of one
+// topic must pass over. `chorale split` prints the result.
 //
 // Aria's readers filter whole stores, so their waste follows from the sizes of the topics. Chorale's readers decode
 // only some blocks of a store. Their waste comes from real files: those of a node, or those that a Builder writes.
@@ -59,6 +59,14 @@ func (c Cost) ratio() float64 { return 1 + float64(c.Wasted)/float64(max(c.Wante
 
 // Comparison is the result of Compare. Programs read its JSON form.
 type Comparison struct {
+	// Result compares Chorale's split with none, in one sentence.
+	Result string `json:"result"`
+	// Outcomes are those of Chorale's split, of none, and of three levels. If three levels make another number of stores
+	// than Chorale's split, the adaptive split with up to that many comes last.
+	Outcomes []Outcome `json:"outcomes"`
+	// Reading sums up Waste for Chorale's readers. It is empty if no blocks were measured.
+	Reading string `json:"reading,omitempty"`
+
 	Stream string   `json:"stream"`
 	Notes  []string `json:"notes,omitempty"`
 	// Readers is the number of topics that were measured.
@@ -97,7 +105,7 @@ func (w *Waste) add(c Cost) {
 	}
 }
 
-// Compare splits the topics of a history in both ways, and measures the waste. It sorts h.Volumes.
+// Compare splits the topics of a history in each way, and measures the splits. It sorts h.Volumes.
 func Compare(ctx context.Context, h History) (Comparison, error) {
 	if len(h.Volumes) == 0 {
 		return Comparison{}, fmt.Errorf("%s has no topics to split", h.Name)
@@ -108,7 +116,7 @@ func Compare(ctx context.Context, h History) (Comparison, error) {
 	adaptive := newSplit(h.Volumes, h.Cuts)
 	readers := sample(h.Volumes, h.MaxReaders)
 
-	// More stores waste less with any algorithm, so the first comparison allows both splits the same number.
+	// More stores waste less with any algorithm, so a fair comparison allows both splits the same number.
 	equal := adaptive
 	countsDiffer := len(adaptive.stores) != len(fixed.stores)
 	if countsDiffer {
@@ -116,6 +124,14 @@ func Compare(ctx context.Context, h History) (Comparison, error) {
 	}
 
 	c := Comparison{Stream: h.Name, Notes: h.Notes, Readers: len(readers), Stores: adaptive.stores}
+	own := adaptive.outcome("adaptive, as in Chorale")
+	unsplit := newSplit(h.Volumes, nil).outcome("none")
+	c.Result = describeResult(own, unsplit)
+	c.Outcomes = []Outcome{own, unsplit, fixed.outcome("by three levels")}
+	if countsDiffer {
+		c.Outcomes = append(c.Outcomes, equal.outcome("adaptive, with up to as many stores as three levels"))
+	}
+
 	include := func(reads, split string, stores int, explain Explain) {
 		if explain != nil {
 			c.Waste = append(c.Waste, Waste{Reads: reads, Split: split, Stores: stores, explain: explain})
@@ -135,6 +151,7 @@ func Compare(ctx context.Context, h History) (Comparison, error) {
 		return Comparison{}, err
 	}
 	c.Root = newTree(h.Volumes, fixed, equal, adaptive, wasted)
+	c.Reading = c.describeReading()
 	return c, nil
 }
 

@@ -24,8 +24,8 @@ func compare(t *testing.T, h History) Comparison {
 	return c
 }
 
-// build writes real files with these volumes.
-func build(t *testing.T, volumes []Volume, stores int) History {
+// write gives a builder messages with these volumes.
+func write(t *testing.T, volumes []Volume) *Builder {
 	t.Helper()
 	b, err := NewBuilder(disk.OS(t.TempDir()), 4<<20, func(f func()) { go f() })
 	if err != nil {
@@ -37,9 +37,14 @@ func build(t *testing.T, volumes []Volume, stores int) History {
 			t.Fatal(err)
 		}
 	}
+	return b
+}
 
+// build writes real files with these volumes.
+func build(t *testing.T, volumes []Volume, stores int) History {
+	t.Helper()
 	var h History
-	if err := b.Fill(t.Context(), &h, compactor.Settings{StoreBytes: 1, MaxStores: stores}); err != nil {
+	if err := write(t, volumes).Fill(t.Context(), &h, compactor.Settings{StoreBytes: 1, MaxStores: stores}); err != nil {
 		t.Fatal(err)
 	}
 	return h

@@ -9,7 +9,7 @@ import (
 )
 
 // This file computes the stores of a split on paper, from the size of each topic (its Volume), without writing files.
-// Compare uses it to show what a reader of whole stores would waste under Aria's fixed split and the adaptive one.
+// Compare uses it to show what an erasure rewrites, and what a reader of whole stores would waste.
 
 // Store has all topics from its first to its last, in tree order.
 type Store struct {

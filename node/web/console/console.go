@@ -107,9 +107,8 @@ const splitsPage = `<!doctype html>
 </html>
 `
 
-// WriteSplits writes a self-contained HTML file for the command line's --html. It compares the waste of two ways to
-// split topics into stores: by their first three levels, and adaptively. It is here to share the console's scripts and
-// style.
+// WriteSplits writes a self-contained HTML file for the command line's --html. It shows what the adaptive split
+// saves. It is here to share the console's scripts and style.
 func WriteSplits(w io.Writer, c layout.Comparison) error {
 	data, err := json.Marshal(c) // escapes <, so a topic's name can't end the script
 	if err != nil {

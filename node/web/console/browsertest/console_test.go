@@ -195,16 +195,24 @@ func (v visit) useCharts() {
 }
 
 func (v visit) useSplits() {
-	v.see(".pair", "Split by three levels: 3 stores...Adaptive split: 3 stores")
-	v.see("main", "Worst ratio...Chorale's split: 1 store")
-	v.see(".measures", "Sum of waste...Most waste...Worst ratio...Waste for one topic")
+	v.see("h1", "Chorale's split into 2 data files...instead of")
+	v.see(".outcomes", "Adaptive, as in Chorale 2...None 1...By three levels 3")
+	v.see(".pair", "Chorale's adaptive split: 2 stores...by three levels: 3 stores")
 	v.audit("split")
+
+	v.setView(390, "light")
+	if !v.MustEval(`() => document.querySelector(".outcomes").getBoundingClientRect().bottom < 600`).Bool() {
+		v.browser.t.Error("the figures aren't on the first screen of a phone")
+	}
+
 	v.tabTo("npm-cli")
 	v.press(input.Enter)
 	v.see(".crumbs", "All topics npm-cli")
-	v.MustElement(`.icicle a[title^="npm-cli/e"]`).MustClick()
-	v.see(".measures", "Waste for one topic npm-cli/e")
 	v.click("All topics")
+	v.see(".icicle", "npm-cli")
+	v.MustEval(`() => history.back()`)
+	v.see(".crumbs", "All topics npm-cli")
+	v.MustEval(`() => history.back()`)
 	v.see(".icicle", "npm-cli")
 }
 
@@ -226,7 +234,7 @@ func (v visit) split(t *testing.T) {
 		lines += "1\t" + topic + "\t1000\tx\n"
 	}
 	must.OK(t, os.WriteFile(stream, []byte(lines), 0o644))
-	if out, err := exec.Command(*binary, "split", stream, "--html", page).CombinedOutput(); err != nil {
+	if out, err := exec.Command(*binary, "split", stream, "--stores", "2", "--html", page).CombinedOutput(); err != nil {
 		t.Fatalf("%v: %s", err, out)
 	}
 	v.loadURL("file://" + page)

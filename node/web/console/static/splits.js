@@ -3,8 +3,8 @@
 // Each split is an icicle chart: the levels go from left to right, and the topics from top to bottom in tree order. A
 // store is an interval of that order, so it is one band of colour. A treemap would tear the stores apart.
 
-import {card, crumbs, h, notice, soft, table, update} from "./dom.js";
-import {count, digits, plural, sum} from "./format.js";
+import {card, crumbs, h, meter, soft, table, update} from "./dom.js";
+import {capital, count, digits, plural, sum} from "./format.js";
 
 // Up to this many topics get a row each. Drawn to scale, 10 MB would be invisible beside 2.72 GB.
 const maxRows = 24;
@@ -16,65 +16,56 @@ const levelWidth = 15, treeWidth = 73, storesWidth = 25;
 // Neighbouring stores get hues that are far apart.
 const hues = [245, 85, 15, 160, 305, 55, 200, 125];
 
-// The order is that of comparison.waste, and each key is a field of a cell.
+// The splits that get a chart. Each key is a field of a cell.
 const splits = [
   {
-    key: "three_levels",
-    title: "Split by three levels",
-    about: "Topics with the same first three levels share a store."
-  },
-  {
-    key: "equal_adaptive",
-    title: "Adaptive split",
+    key: "adaptive",
+    title: "Chorale's adaptive split",
     about: "A busy topic gets its own store, and quiet neighbours share one."
   },
   {
-    key: "adaptive",
-    title: "Chorale's split",
-    about: "The adaptive split with the number of stores that a node makes, or that --stores sets."
+    key: "three_levels",
+    title: "For comparison, by three levels",
+    about: "Topics with the same first three levels share a store."
   },
 ];
 
-// The first two splits may make the same number of stores. The third only exists if Chorale's has another number.
-const hasThirdSplit = (waste) => waste[2]?.reads === "whole stores";
-
 // showSplitsPage fills the page of "chorale split --html".
-export function showSplitsPage(comparison) {
-  const {stream, root, waste, notes = []} = comparison;
-  const content = h("div.stack");
-
-  // The view has the subtree that the charts show, and the topic whose waste the table shows.
-  const view = {
-    path: "",
-    topic: {
-      name: waste[0].example.topic,
-      bytes: waste[0].example.wanted_bytes,
-      wasted_bytes: waste.map((w) => w.example.wasted_bytes),
-    },
-    linkTo: (change) => ({
-      href: "#",
-      onclick(event) {
-        event.preventDefault();
-        Object.assign(view, change);
-        draw();
-        if ("path" in change) content.querySelector("[aria-current]").focus();
-      },
-    }),
-  };
-  function draw() {
-    const {toolbar, chart} = charts(comparison, view);
-    update(content, toolbar, h("div.pair", chart(0), chart(1)), wasteCard(comparison, view.topic),
-      hasThirdSplit(waste) && chart(2));
-  }
-
-  document.title = `${stream}, split in two ways`;
-  const total = `${plural(root.topics, "topic")} with ${decimalBytes(root.bytes)} before compression.`;
-  const heading = h("div", h("h1", document.title),
-    h("p.about", total, " A split decides which topics share a file, which is called a store."));
+export function showSplitsPage({result, outcomes, reading, stream, notes = [], adaptive_stores, root}) {
+  document.title = `The split of ${stream}`;
+  const total = `${stream}: ${plural(root.topics, "topic")}, ${decimalBytes(root.bytes)}.`;
+  const heading = h("div", h("h1", result), h("p.about", total, " All sizes are before compression."));
   const origin = h("p.about", h("strong", "About the data. "), notes.join(" "));
-  const stores = storesCard(comparison.adaptive_stores);
-  document.querySelector("main").append(h("div.stack", heading, content, origin, stores));
+
+  const tree = h("div.stack");
+  const draw = () => update(tree, charts(root, zoomedPath()));
+  addEventListener("hashchange", () => {
+    draw();
+    tree.querySelector("[aria-current]").focus();
+  });
   draw();
+
+  document.querySelector("main").append(
+    h("div.stack.splits", heading, outcomesCard(outcomes, reading), tree, origin, storesCard(adaptive_stores)));
+}
+
+// The address has the subtree that the charts show, so that the browser's Back zooms out again. The parameter is there
+// for the root too, because a link to "#" would scroll to the top.
+const zoomTo = (path) => ({href: `#${new URLSearchParams({subtree: path})}`});
+const zoomedPath = () => new URLSearchParams(location.hash.slice(1)).get("subtree") ?? "";
+
+// outcomesCard shows a row for each split. The first is Chorale's.
+function outcomesCard(outcomes, reading) {
+  const most = Math.max(...outcomes.map((o) => o.mean_rewritten_bytes), 1);
+  const rewritten = (o) => [meter(o.mean_rewritten_bytes / most), " ", decimalBytes(o.mean_rewritten_bytes)];
+  const columns = [
+    {title: "Split", cell: (o) => capital(o.split)},
+    {title: "Stores", kind: "number", cell: (o) => count(o.stores)},
+    {title: "Erasing one topic rewrites", kind: "rewritten", cell: rewritten},
+  ];
+  return card("What the split saves",
+    "A split decides which topics share a store. To erase a topic from the disks, a node rewrites the rest of its store.",
+    table(columns, outcomes, "compact.outcomes"), reading && h("p", reading));
 }
 
 // decimalBytes uses the units of the article, unlike the console.
@@ -92,24 +83,22 @@ function subtreeAt(cell, path) {
   return child ? subtreeAt(child, path) : cell;
 }
 
-// charts returns the toolbar, and a function that draws the split with an index.
-function charts({root, waste}, view) {
-  const top = subtreeAt(root, view.path);
+// charts draws the splits of a subtree, below a toolbar.
+function charts(root, path) {
+  const top = subtreeAt(root, path);
   const toScale = top.topics > maxRows;
   const heightOf = (cell) => (toScale ? chartHeight * cell.bytes / top.bytes : rowHeight * cell.topics);
 
-  function chart(i) {
-    const {key, title, about} = splits[i];
-    return card(`${title}: ${plural(waste[i].stores, "store")}`, about,
-      h("div.icicle", {role: "group", "aria-label": title, style: {height: `${heightOf(top)}px`}},
-        treeBoxes(top, key, heightOf, view), storeBoxes(top, key, heightOf)));
-  }
+  const chart = ({key, title, about}) => card(`${title}: ${plural(root[key].last_store, "store")}`, about,
+    h("div.icicle", {role: "group", "aria-label": title, style: {height: `${heightOf(top)}px`}},
+      treeBoxes(top, key, heightOf), storeBoxes(top, key, heightOf)));
 
   const legend = toScale ? "Height is size, colour is the store, and stripes are many small stores."
                          : "Each row is a topic, and its colour is its store.";
-  const toolbar =
-    h("div.toolbar", crumbs(view.path, (path) => view.linkTo({path})), soft(legend, " Click a subtree to zoom in."));
-  return {toolbar, chart};
+  return [
+    h("div.toolbar", crumbs(top.name, zoomTo), soft(legend, " Click a subtree to zoom in.")),
+    h("div.pair", splits.map(chart)),
+  ];
 }
 
 // box draws a rectangle in the colour of its store. If it has several stores, it is striped, unless it is "divided":
@@ -132,7 +121,7 @@ function box({x, y, width, height, placement, divided, kind = "", link, title}, 
 }
 
 // treeBoxes draws the cells below top.
-function treeBoxes(top, key, heightOf, view) {
+function treeBoxes(top, key, heightOf) {
   const boxes = [];
 
   function addChildren(parent, level, y) {
@@ -142,11 +131,10 @@ function treeBoxes(top, key, heightOf, view) {
       const divided = cell.children && level + 1 < shownLevels && worthDividing;
       const width = divided ? levelWidth : treeWidth - x;
 
-      const kind = cell.topics === 1 && cell.name === view.topic.name ? "chosen" : "";
-      const link = cell.children ? view.linkTo({path: cell.name}) : cell.wasted_bytes && view.linkTo({topic: cell});
+      const link = cell.children && zoomTo(cell.name);
       const title =
         `${cell.name ?? "Small neighbours"}\n${decimalBytes(cell.bytes)} in ${plural(cell.topics, "topic")}`;
-      const shape = {x, y, width, height, placement, divided, kind, link, title};
+      const shape = {x, y, width, height, placement, divided, link, title};
       boxes.push(box(shape, labelOf(cell, parent), !divided && cell.bytes));
 
       if (divided) addChildren(cell, level + 1, y);
@@ -204,69 +192,6 @@ function storeBoxes(top, key, heightOf) {
     y += shape.height;
     return box(shape, label, size);
   });
-}
-
-const breakAtSlashes = (text) => text.split(/(?<=\/)/).map((part) => [part, h("wbr")]);
-
-function wasteCard({root, readers, waste}, topic) {
-  const figure = (text, remark) => [h("strong", text), remark && h("div", breakAtSlashes(remark))];
-  const ratio = (cost) => `${digits(1 + cost.wasted_bytes / Math.max(cost.wanted_bytes, 1))}×`;
-  const measured = readers < root.topics ? `a sample of ${plural(readers, "topic")}` : "each topic";
-
-  // The single topic comes last, because either split can be the better one for it.
-  const measures = [
-    {
-      title: figure("Sum of waste", `if ${measured} is read once`),
-      value: (w) => figure(decimalBytes(w.sum.wasted_bytes)),
-    },
-    {
-      title: figure("Most waste", "of any of these topics"),
-      value: (w) => figure(decimalBytes(w.most_waste.wasted_bytes), w.most_waste.topic),
-    },
-    {
-      title: figure("Worst ratio", "of bytes read to bytes wanted"),
-      value: (w) => figure(ratio(w.worst_ratio), w.worst_ratio.topic),
-    },
-    {
-      title: figure("Waste for one topic", `${topic.name} (${decimalBytes(topic.bytes)})`),
-      value: (_, i) => figure(decimalBytes(topic.wasted_bytes[i])),
-    },
-  ];
-
-  const columns = waste.map((w, i) => {
-    const reader = w.reads === "blocks" ? "Chorale's blocks" : "Whole stores (Aria)";
-    const split = w.split === "no split" ? w.split : `${w.split}, ${plural(w.stores, "store")}`;
-    return {
-      title: `${reader}, ${split}`,
-      head: [h("strong", reader), split],
-      kind: w.reads === "blocks" ? "number.blocks" : "number",
-      cell: (measure) => measure.value(w, i),
-    };
-  });
-
-  return card("What a reader of one topic wastes",
-    "Waste is the bytes of other topics that the reader passes over. Click a topic above to see its waste.",
-    table([{title: "Measure", cell: (measure) => measure.title}, ...columns], measures, "stacked.measures"),
-    storeCountRemark(waste),
-    notice("plain", h("strong", "In Chorale, the sorted files do most of the filtering, not the split. "),
-      "In Aria, the system that Chorale follows, a reader filters a whole store. Chorale sorts each store by topic, ",
-      "and decodes only the blocks that have the wanted topic. Only very quiet topics share a block, so the others ",
-      "waste nothing. That is why Chorale's readers waste about the same without a split. Chorale splits mainly so ",
-      "that it can delete, rewrite and repair small files. The figures for blocks come from real files, and don't ",
-      "count their indexes."));
-}
-
-// storeCountRemark explains why the adaptive split can have two columns for whole stores.
-function storeCountRemark(waste) {
-  if (!hasThirdSplit(waste)) return false;
-
-  const [fixed, , own] = waste;
-  return h("p", "More stores waste less with any split, so the first two columns allow the same number. ",
-    "A single topic can waste more with the adaptive split, if three levels happen to put it into a small store. ",
-    `The third column is for Chorale's split, which has ${plural(own.stores, "store")}. `,
-    own.stores < fixed.stores &&
-      "A node makes few stores, because a reader of everything must merge them all, and because its readers skip the " +
-        "blocks of other topics anyway.");
 }
 
 function storesCard(stores) {
