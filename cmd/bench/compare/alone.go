@@ -37,29 +37,32 @@ func (r run) tip(binary string) error {
 
 func tipLabel(selectivity float64) string { return fmt.Sprintf("tip, %g %%", 100*selectivity) }
 
-// splitLabels names the results of `chorale split` for the sample stream, in the order of layout.Comparison.Waste.
+// splitLabels names the results of `chorale split` for the sample stream, in the order of layout.Comparison.Outcomes.
 var splitLabels = []string{
-	"whole stores, three levels", "whole stores, adaptive with as many stores", "whole stores, adaptive",
-	"blocks, adaptive", "blocks, no split",
+	"adaptive, as in Chorale", "none", "by three levels", "adaptive, with as many stores as three levels",
 }
 
-// split compares the bytes that readers waste under several splits of the sample stream.
+// split compares what an erasure rewrites, and what readers waste, under several splits of the sample stream.
 func (r run) split(binary string) error {
 	var c layout.Comparison
 	if err := readJSON(&c, binary, "split", sampleStream, "--cap", fmt.Sprint(int(r.scale*5120), "B")); err != nil {
 		return err
 	}
-	if len(c.Waste) != len(splitLabels) {
-		return fmt.Errorf("chorale split has %d results, want %d", len(c.Waste), len(splitLabels))
+	if len(c.Outcomes) != len(splitLabels) {
+		return fmt.Errorf("chorale split has %d results, want %d", len(c.Outcomes), len(splitLabels))
 	}
 
 	r.add("sample: topics", float64(c.Readers))
 	r.add("sample: bytes", float64(c.Root.Bytes))
-	for i, w := range c.Waste {
+	for _, w := range c.Waste {
+		if w.Reads == "blocks" {
+			r.add("mean waste, bytes: "+w.Split, float64(w.Sum.Wasted)/float64(c.Readers))
+		}
+	}
+	for i, outcome := range c.Outcomes {
 		r.label = splitLabels[i]
-		r.record("stores", float64(w.Stores))
-		r.record("sum of waste, bytes", float64(w.Sum.Wasted))
-		r.record("most waste, bytes", float64(w.MostWaste.Wasted))
+		r.record("stores", float64(outcome.Stores))
+		r.record("rewritten, bytes", float64(outcome.Rewritten))
 	}
 	return nil
 }

@@ -417,20 +417,17 @@ func kafkaCrowdTable(r *record) string {
 }
 
 func splitTable(r *record) string {
-	t := markdownTable{{"the reader decodes", "split", "stores", "waste of all readers together", "waste of the worst"}}
-	for i, titles := range [][2]string{ // in the order of splitLabels
-		{"whole stores", "by three levels"},
-		{"whole stores", "adaptive, with as many stores as three levels make"},
-		{"whole stores", "adaptive, with as many stores as a node makes"},
-		{"only blocks with its topic", "adaptive, with as many stores as a node makes"},
-		{"only blocks with its topic", "none"},
-	} {
-		value := func(what string) float64 { return r.value("chorale", splitLabels[i]+": "+what) }
-		t.add(titles[0], titles[1], cell(count, value("stores")),
-			cell(byteSize, value("sum of waste, bytes")), cell(byteSize, value("most waste, bytes")))
+	number := func(what string) string { return cell(count, r.value("chorale", what)) }
+	size := func(what string) string { return cell(byteSize, r.value("chorale", what)) }
+
+	t := markdownTable{{"split", "stores", "erasing one topic rewrites"}}
+	for _, label := range splitLabels {
+		t.add(label, number(label+": stores"), size(label+": rewritten, bytes"))
 	}
-	return fmt.Sprintf("%s\n\nThe sample has %s topics and %s before compression.", t,
-		cell(count, r.value("chorale", "sample: topics")), cell(byteSize, r.value("chorale", "sample: bytes")))
+	return fmt.Sprintf("%s\n\nThe sample has %s topics and %s. "+
+		"A reader of one topic decodes %s of other topics with Chorale's split, and %s with none.",
+		t, number("sample: topics"), size("sample: bytes"),
+		size("mean waste, bytes: adaptive"), size("mean waste, bytes: no split"))
 }
 
 func tipTable(r *record) string {
