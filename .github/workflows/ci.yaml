@@ -24,24 +24,26 @@ jobs:
     runs-on: ubuntu-24.04
     timeout-minutes: 45
     container:
-      # The stages install packages of Debian 12. The tests create network namespaces, and mount file systems.
-      image: golang:1.27-bookworm
-      options: --privileged --init
+      # The stages install packages of Debian 12. Python comes with the image, because actions/setup-python has no
+      # build for Debian.
+      image: python:3.15-bookworm
+      options: --privileged --init # the tests create network namespaces, and mount file systems
     steps:
-      - uses: actions/checkout@v6
+      - uses: actions/checkout@v7
         with:
-          fetch-depth: 0 # the test of upgrades builds the first release
-      - uses: actions/setup-python@v6
+          fetch-depth: 0 # the test of upgrades builds earlier releases, and the linters look for newer files
+      - uses: actions/setup-go@v7
         with:
-          python-version: '3.15'
-      - uses: actions/setup-node@v6
+          go-version: '1.27'
+          check-latest: true
+      - uses: actions/setup-node@v7
         with:
           node-version: 26
-      - uses: actions/setup-java@v5
+      - uses: actions/setup-java@v6
         with:
           distribution: temurin
           java-version: 25
-      - uses: stCarolas/setup-maven@v5
+      - uses: stCarolas/setup-maven@v5.1
         with:
           maven-version: 3.10.3
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"

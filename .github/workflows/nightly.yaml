@@ -14,10 +14,11 @@ jobs:
     runs-on: ubuntu-24.04
     timeout-minutes: 180
     steps:
-      - uses: actions/checkout@v6
-      - uses: actions/setup-go@v6
+      - uses: actions/checkout@v7
+      - uses: actions/setup-go@v7
         with:
-          go-version-file: go.mod
+          go-version: '1.27'
+          check-latest: true
       # Each run has its own million of seeds. A finding prints the command that repeats it.
       - run: make sim HISTORIES=5000 FROM=${{ github.run_number }}000000
         env:
@@ -28,13 +29,14 @@ jobs:
     runs-on: ubuntu-24.04
     timeout-minutes: 45
     container:
-      image: golang:1.27-bookworm
+      image: python:3.15-bookworm # without Python, chaos leaves out that client
       options: --privileged --init
     steps:
-      - uses: actions/checkout@v6
-      - uses: actions/setup-python@v6 # without it, chaos leaves out the Python client
+      - uses: actions/checkout@v7
+      - uses: actions/setup-go@v7
         with:
-          python-version: '3.15'
+          go-version: '1.27'
+          check-latest: true
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
       - run: make suite NAME=planted
 
@@ -42,16 +44,17 @@ jobs:
     runs-on: ubuntu-24.04
     timeout-minutes: 180
     steps:
-      - uses: actions/checkout@v6
-      - uses: actions/setup-go@v6
+      - uses: actions/checkout@v7
+      - uses: actions/setup-go@v7
         with:
-          go-version-file: go.mod
+          go-version: '1.27'
+          check-latest: true
       - run: make fuzz FUZZTIME=3m
       # To repeat a failure, unpack this artifact in a checkout, and run the tests of the package.
       - if: failure()
         run: git ls-files --others --exclude-standard '*/testdata/fuzz/*' | tar -cf fuzz-inputs.tar -T -
       - if: failure()
-        uses: actions/upload-artifact@v4
+        uses: actions/upload-artifact@v7
         with:
           name: fuzz-inputs
           path: fuzz-inputs.tar
