@@ -202,10 +202,11 @@ func Build(binary, ldflags string) error {
 	}
 	defer lock.Unlock()
 
+	// Unlike go build, go run keeps the linked program in the build cache. Here it passes that file to cp.
 	// A version from git would be so long that tables break their lines, which tests don't expect.
 	const program = "chorale/cmd/chorale"
-	build := exec.Command("go", "build", "-trimpath", "-buildvcs=false",
-		"-ldflags", "-s -w "+ldflags, "-o", binary, program)
+	build := exec.Command("go", "run", "-exec", "cp", "-trimpath", "-buildvcs=false",
+		"-ldflags", "-s -w "+ldflags, program, binary)
 	build.Env = append(os.Environ(), "CGO_ENABLED=0")
 	if out, err := build.CombinedOutput(); err != nil {
 		return fmt.Errorf("build chorale: %w\n%s", err, out)
