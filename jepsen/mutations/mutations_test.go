@@ -17,6 +17,7 @@ import (
 	"path"
 	"path/filepath"
 	"slices"
+	"strconv"
 	"strings"
 	"sync"
 	"testing"
@@ -93,7 +94,7 @@ func TestBugsAreFound(t *testing.T) {
 				return deterministic.Run(t.Context(), sim, seed, realTime, "-test.run", "TestHistory$", "-test.v", "-first",
 					"-history", fmt.Sprint(seed), bug)
 			}
-			for seed := uint64(1); seed <= maxHistories; seed++ {
+			for _, seed := range seedsFor(t, name) {
 				out, err := run(seed, name)
 				if err == nil {
 					continue
@@ -101,7 +102,7 @@ func TestBugsAreFound(t *testing.T) {
 				if strings.HasPrefix(err.Error(), "not finished") { // deterministic.Run has ended the history, so nothing was found
 					t.Fatalf("seed %d: %v\n%s", seed, err, out)
 				}
-				t.Logf("found by seed %d: %s", seed, firstFinding(out))
+				t.Logf("%s is found by seed %d: %s", name, seed, firstFinding(out))
 				if _, ok := passed.Load(seed); ok && simulated {
 					return
 				}
@@ -115,6 +116,29 @@ func TestBugsAreFound(t *testing.T) {
 			t.Errorf("%d histories don't find the bug", maxHistories)
 		})
 	}
+}
+
+// seedsFor returns the seeds from 1 to maxHistories. The one that seeds.txt names for the bug comes first.
+func seedsFor(t *testing.T, bug string) []uint64 {
+	t.Helper()
+	text, err := os.ReadFile("seeds.txt")
+	must.OK(t, err)
+
+	var seeds []uint64
+	for line := range strings.Lines(string(text)) {
+		if number, ok := strings.CutPrefix(strings.TrimSpace(line), bug+" "); ok {
+			seed, err := strconv.ParseUint(number, 10, 64)
+			must.OK(t, err)
+			seeds = append(seeds, seed)
+		}
+	}
+
+	for seed := uint64(1); seed <= maxHistories; seed++ {
+		if !slices.Contains(seeds, seed) {
+			seeds = append(seeds, seed)
+		}
+	}
+	return seeds
 }
 
 // plantedFile is added to each package that is patched.
