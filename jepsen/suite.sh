@@ -22,6 +22,13 @@ needs() {
   done
 }
 
+# from_conda installs conda-forge's build of a program in bin/tools, if micromamba is there.
+from_conda() {
+  command -v micromamba >/dev/null && mkdir -p "$bin/tools" &&
+    micromamba create --quiet --yes --prefix "$bin/conda/$1" --override-channels --channel conda-forge "$1" >/dev/null &&
+    ln -sf "../conda/$1/bin/$1" "$bin/tools/$1"
+}
+
 # tool installs a Go program in bin/tools. It does that outside the module, so that Chorale doesn't depend on the program.
 tool() {
   case $1 in
@@ -30,6 +37,8 @@ tool() {
     helm) package=helm.sh/helm/v4/cmd/helm@v4.3.3 ;;
     versitygw) package=github.com/versity/versitygw/cmd/versitygw@v1.12.0 ;;
   esac
+  # Compiling grpcurl takes minutes.
+  if [ "$1" = grpcurl ] && [ ! -x "$bin/tools/$1" ]; then from_conda "$1" || true; fi
   [ -x "$bin/tools/$1" ] || GOBIN=$bin/tools $GO install -ldflags '-s -w' "$package" || true
   needs "$bin/tools/$1"
 }
@@ -39,6 +48,23 @@ run() {
   dir=$1
   shift
   $GO test -C "$dir" -vet=off -count=1 -timeout 0 "$@"
+}
+
+# build_old builds the commit $1 as $2/chorale. The source of that commit is in $2. Further arguments go to go build.
+build_old() {
+  version=$1 dir=$2
+  shift 2
+  $GO build -C "$dir" "$@" -ldflags "-s -w -X main.version=$version" -o "$dir/chorale" ./cmd/chorale
+}
+
+# build_old_quickly takes most libraries in today's version, which is compiled already. That saves minutes. The
+# libraries that decide what nodes store and send to each other keep the version of the commit.
+build_old_quickly() {
+  kept=$($GO list -C "$2" -m -f '-replace={{.Path}}={{.Path}}@{{.Version}}' go.etcd.io/bbolt github.com/klauspost/compress \
+    github.com/hashicorp/raft github.com/hashicorp/raft-boltdb/v2 github.com/hashicorp/memberlist \
+    github.com/hashicorp/go-msgpack/v2 google.golang.org/protobuf) &&
+    cp go.mod "$2/today.mod" && cp go.sum "$2/today.sum" && $GO mod edit $kept "$2/today.mod" &&
+    build_old "$1" "$2" -mod=mod -modfile today.mod
 }
 
 # timed runs another suite, and says how long it took.
@@ -127,7 +153,8 @@ case $name in
       git cat-file -e "$commit^{commit}" || { echo "this clone lacks the commit $commit: run git fetch --unshallow"; exit 2; }
       source=$(mktemp -d "$old/XXXXXX")
       git archive "$commit" | tar -xC "$source"
-      $GO build -C "$source" -ldflags "-s -w -X main.version=$commit" -o "$source/chorale" ./cmd/chorale
+      # A commit in OLD gets all its own libraries. So does one that doesn't compile with today's.
+      { [ -z "${OLD-}" ] && build_old_quickly "$commit" "$source"; } || build_old "$commit" "$source"
       run jepsen/e2e -timeout 10m -v -run 'TestUpgrade$' . -old "$source/chorale" "$@"
     done ;;
   short) ## short versions of objects, kafka, planted, alerts, console, engines and interop; ARGS='console kafka' selects some
