@@ -50,6 +50,13 @@ costly_tests="Test($(IFS='|' && echo "${costly[*]}"))"
 # This package starts dozens of processes in four languages. Beside other tests, those would starve.
 crowded='./client/suite'
 
+# The detector changes the size of allocations, so the tests that measure the heap are built only without it.
+heap_files=$(grep -rl --include='*_test.go' '^//go:build .*!race' . | xargs grep -l '^func Test')
+heap_tests=$(grep -ho '^func Test[A-Za-z0-9_]*' $heap_files | cut -c6- | paste -sd '|' -)
+heap=$(xargs -n1 dirname <<<"$heap_files" | sort -u)
+# With the detector, this package uses only one processor, so it also runs without it.
+both=./client
+
 listed=$($GO list $sequential $large $simulated $e2e $crowded) || exit 1
 all=$($GO list ./...) || exit 1
 others=$(grep -vxF "$listed" <<<"$all")
@@ -65,7 +72,8 @@ export GORACE="atexit_sleep_ms=10 clear_shadow_mmap_threshold=67108864 ${GORACE-
 
 # The Makefile explains these flags.
 plain() { $GO test -vet=off -count=1 -p 3 -timeout 20m "$@"; }
-race() { CGO_ENABLED=1 plain "${race_flags[@]}" "$@"; }
+# The detector needs cgo. A test that inherited this setting would compile gRPC once more when it builds a program.
+race() { CGO_ENABLED=1 plain "${race_flags[@]}" -exec 'env CGO_ENABLED=0' "$@"; }
 
 # step NAME COMMAND... runs a command, and says how long it took.
 failed=
@@ -85,25 +93,27 @@ step() {
 if wanted suites; then step demo make --no-print-directory demo; fi
 
 # Tests with real nodes wait most of the time. Meanwhile, work that no clock can disturb runs at a low priority: the
-# compiler, and the simulation, whose time is virtual.
+# compiler, the simulation, whose time is virtual, and the sequential packages.
 if wanted race; then
   CGO_ENABLED=1 GOGC=400 step 'compiling for the race detector' nice -n 10 \
     $GO list "${race_flags[@]}" -export -test -f '{{""}}' $others $large $e2e $crowded ./jepsen/sim &
   compiling=$!
 fi
 if wanted sim; then
-  step 'simulation and mutations' nice -n 15 $GO test -vet=off -count=1 -timeout 2h $simulated &
+  step 'simulation and mutations' nice -n 15 $GO test -vet=off -count=1 -timeout 2h -v $simulated &
   simulation=$!
+fi
+if wanted e2e; then
+  step 'sequential packages' nice -n 15 $GO test -vet=off -count=1 -timeout 2h $sequential &
+  sequential_tests=$!
 fi
 
 if wanted suites; then step 'short suites' jepsen/suite.sh short; fi
 
 if wanted e2e; then
-  step 'full size, without the race detector' plain -skip "$e2e_with_race" $e2e $large $sequential
+  step 'full size, without the race detector' plain -skip "$e2e_with_race" $e2e $large $both
   step 'costly tests, without the race detector' plain -run "^$costly_tests\$" $others_with_costly
-  # The detector changes the size of allocations, so the tests that measure the heap are built only without it.
-  step 'heap measurements' plain -run 'Charge|Costly' ./node
-  step 'heap measurements of the budget' plain ./node/admission/budget
+  step 'heap measurements' plain -p 1 -run "^($heap_tests)\$" $heap
 fi
 
 if wanted race; then
@@ -114,6 +124,7 @@ if wanted race; then
   step 'race detector, -short' race -short -skip "^$costly_tests\$" ./jepsen/sim $large
 fi
 
+if wanted e2e; then step 'waiting for the sequential packages' wait $sequential_tests; fi
 if wanted sim; then step 'waiting for the simulation' wait $simulation; fi
 
 [ -z "$failed" ] || { echo "FAILED: ${failed#, }"; exit 1; }
