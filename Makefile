@@ -87,6 +87,7 @@ JAVASCRIPT := $$(git ls-files '*.js' '*.mjs')
 # The arguments of npm and mvn. If the program is installed, a script then runs the formatter.
 typescript = --version && .ci/typescript/check $(1)
 java       = --version && client/java/format.sh $(1) $$(git ls-files '*.java')
+NEW_JAVA   := $$(git ls-files '*.java' | grep -vxFf .ci/older-java)
 
 lint: check-format vet ## run check-format and vet
 
@@ -99,7 +100,7 @@ check-format: ## check the format of Go, Python, JavaScript, TypeScript and Java
 	$(call with,python3,$(call python,mypy --strict --follow-imports silent --cache-dir bin/mypy $(NEW_SOURCE)))
 	$(call with,clang-format-14,--dry-run --Werror $(JAVASCRIPT))
 	$(call with,npm,$(call typescript,--check))
-	$(call with,mvn,$(call java,--check))
+	$(call with,mvn,$(call java,--check) && client/java/lint.sh $(NEW_JAVA))
 	$(TEST) ./internal/tidy
 
 # Unlike go tool, go run compiles with GOFLAGS, and so shares the build cache.
@@ -110,8 +111,8 @@ vet: ## run go vet, staticcheck, govulncheck, and actionlint if it is installed
 	$(call with,actionlint)
 	$(GO) vet ./...
 	GOOS=darwin $(GO) list -deps -test ./... >/dev/null # only files for Linux may import packages for Linux
-	@for mod in $$(git ls-files '*/go.mod'); do $(GO) list -C $$(dirname $$mod) -deps -test ./... >/dev/null || exit 1; done
 	$(GO) run honnef.co/go/tools/cmd/staticcheck ./...
+	.ci/vet-modules
 	@if $(GOVULNCHECK) -scan package ./internal/wait 2>&1 | grep -q 'fetching vulnerabilities'; \
 	  then echo 'govulncheck: its database cannot be reached from here; not checked'; \
 	  else echo govulncheck; $(GOVULNCHECK) ./...; fi

@@ -7,6 +7,7 @@ import java.io.IOException;
 import java.io.UncheckedIOException;
 import java.lang.ProcessBuilder.Redirect;
 import java.net.BindException;
+import java.net.InetAddress;
 import java.net.InetSocketAddress;
 import java.net.Socket;
 import java.nio.file.Files;
@@ -321,7 +322,7 @@ public final class TestCluster implements AutoCloseable {
 
     private static String find(String program) {
         String search = program.contains("/") ? "" : System.getenv().getOrDefault("PATH", "");
-        for (String folder : search.split(File.pathSeparator)) {
+        for (String folder : search.split(File.pathSeparator, -1)) {
             Path path = Path.of(folder).resolve(program).toAbsolutePath();
             if (Files.isRegularFile(path) && Files.isExecutable(path)) {
                 return path.toString();
@@ -337,7 +338,7 @@ public final class TestCluster implements AutoCloseable {
             var holder = new Socket();
             reservations.add(holder);
             try {
-                holder.bind(new InetSocketAddress("127.0.0.1", port));
+                holder.bind(new InetSocketAddress(InetAddress.ofLiteral("127.0.0.1"), port));
             } catch (BindException e) {
                 continue;
             }

@@ -25,7 +25,7 @@ class ProxyTest {
     private static final String NAME = "node.test";
     private static final int TLS_HANDSHAKE = 22;
 
-    private final ServerSocket server = new ServerSocket(0, 0, InetAddress.getByName("127.0.0.1"));
+    private final ServerSocket server = new ServerSocket(0, 0, InetAddress.ofLiteral("127.0.0.1"));
     private final String address = "127.0.0.1:" + server.getLocalPort();
     private final ProxySelector usual = ProxySelector.getDefault();
 

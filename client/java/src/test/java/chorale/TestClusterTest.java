@@ -49,7 +49,7 @@ class TestClusterTest {
     static final class Victim {
         public static void main(String[] args) throws IOException {
             try (var cluster = TestCluster.start()) {
-                System.out.println(cluster.addresses().get(0).split(":")[1]);
+                System.out.println(cluster.addresses().get(0).split(":", 2)[1]);
                 System.in.read();
             }
         }
