@@ -31,10 +31,12 @@ adaptively, by the volume of each subtree. This command shows what that split sa
 no split, and with a store for each combination of the first three levels of the topic names.
 
 For each split, it prints the number of stores, and how many bytes the erasure of one topic rewrites
-on average: the rest of that topic's store. It also measures waste, or read amplification: the bytes
-of other topics that a reader of one topic decodes. It finds the reader's blocks in the indexes of
-real files, as "chorale explain" does. --json adds the waste of a reader of whole stores, as in
-Aria, the system whose design Chorale follows.
+on average: the rest of that topic's store. More stores make an erasure cheaper, but the reader of
+a large subtree must open and merge them, so a node makes few.
+
+It also measures waste, or read amplification: the bytes of other topics that a reader of one topic
+decodes. It finds the reader's blocks in the indexes of real files, as "chorale explain" does.
+--json adds the waste of a reader of whole stores, as in Aria, whose design Chorale follows.
 
 FILE is an export or a sample stream; see "chorale import --help". --article generates the example
 of the article about Aria. The command writes the messages with the code of a node, and merges them

@@ -37,8 +37,8 @@ func describeResult(own, unsplit Outcome) string {
 	if own.Stores == 1 {
 		return "Chorale's split has only one data file (store) for these messages, so it saves nothing."
 	}
-	return fmt.Sprintf("Chorale's split into %d data files (stores) lets the erasure of one topic rewrite %s on average, "+
-		"instead of %s.", own.Stores, human.DecimalSize(own.Rewritten), human.DecimalSize(unsplit.Rewritten))
+	return fmt.Sprintf("With Chorale's split into %d data files (stores), erasing one topic rewrites %s on average, "+
+		"instead of %s with no split.", own.Stores, human.DecimalSize(own.Rewritten), human.DecimalSize(unsplit.Rewritten))
 }
 
 // describeReading says what Chorale's readers waste. It returns "" if no blocks were measured.

@@ -63,9 +63,11 @@ function outcomesCard(outcomes, reading) {
     {title: "Stores", kind: "number", cell: (o) => count(o.stores)},
     {title: "Erasing one topic rewrites", kind: "rewritten", cell: rewritten},
   ];
-  return card("What the split saves",
-    "A split decides which topics share a store. To erase a topic from the disks, a node rewrites the rest of its store.",
-    table(columns, outcomes, "compact.outcomes"), reading && h("p", reading));
+  const about = "To erase a topic from the disks, a node rewrites the rest of its store.";
+  const whyFew =
+    "A node makes few stores, because the reader of a large subtree must open and merge all that it spans.";
+  return card("What the split saves", about, table(columns, outcomes, "compact.outcomes"), h("p", whyFew),
+    reading && h("p", reading));
 }
 
 // decimalBytes uses the units of the article, unlike the console.
