@@ -49,17 +49,8 @@ func printBusyNotes(systems []string) {
 
 func isBusy(scenario string) bool { return scenario == "catch-up" || scenario == "fan-out" }
 
-// busyServer is a single server for a busy crowd.
-type busyServer interface {
-	processes
-	// StartSingle starts the server without data, and returns its address.
-	StartSingle(ctx context.Context, dir string, s drill.Stream) (address string, err error)
-	// Follow opens a connection, and calls receive for each new message of a subtree, one at a time.
-	Follow(ctx context.Context, s drill.Stream, subtree int, receive func(payload []byte)) (stop func(), err error)
-}
-
 // busyCrowd runs catch-up or fan-out on a new server.
-func (r run) busyCrowd(scenario, system string, programs programs, dir string) error {
+func (r run) busyCrowd(scenario, name string, programs programs, dir string) error {
 	s := drill.Stream{Shape: drill.Shapes[scenario], Root: "bank/accounts", Size: 128}
 	s.Clients = max(1, int(float64(s.Clients)*r.scale))
 	s.Rate = max(1, int(float64(s.Rate)*r.scale))
@@ -72,24 +63,23 @@ func (r run) busyCrowd(scenario, system string, programs programs, dir string) e
 	ctx, fail := context.WithCancelCause(ctx)
 	defer fail(nil)
 
-	var server busyServer = &chorale{binary: programs.chorale}
-	if system != "chorale" {
-		server = &busyNATS{jetStreamArchive{binary: programs.nats}, system}
+	r.system = &chorale{binary: programs.chorale, single: true}
+	if name != "chorale" {
+		r.system = &busyNATS{jetStream{binary: programs.nats}, name, s}
 	}
-	defer server.Stop()
-	address, err := server.StartSingle(ctx, dir, s)
-	if err != nil {
+	defer r.Stop()
+	if err := r.Start(ctx, dir); err != nil {
 		return err
 	}
 
 	tally := &busyTally{
 		stream:   s,
 		messages: int((busyWarmUp + r.busy).Seconds() * float64(s.Rate)),
-		mayLose:  system == "nats" || system == "js-republish",
+		mayLose:  name == "nats" || name == "js-republish",
 		delays:   newLatencies(),
 	}
 	for i := range s.Clients {
-		stop, err := server.Follow(ctx, s, s.SubtreeOf(i), tally.addClient(i, fail))
+		stop, err := r.Subscribe(ctx, 0, s.Filter(s.SubtreeOf(i)), false, tally.addClient(i, fail))
 		if err != nil {
 			return fmt.Errorf("subscribe client %d: %w", i, err)
 		}
@@ -98,7 +88,7 @@ func (r run) busyCrowd(scenario, system string, programs programs, dir string) e
 
 	begin := time.Now().Add(time.Second) // the publisher needs a moment to start
 	tally.begin.Store(&begin)
-	p := busyPublisher{System: system, Address: address, Stream: s, Begin: begin, Messages: tally.messages}
+	p := busyPublisher{System: name, Address: r.Address(0), Stream: s, Begin: begin, Messages: tally.messages}
 	ended := make(chan struct{})
 	go func() {
 		defer close(ended)
@@ -107,20 +97,20 @@ func (r run) busyCrowd(scenario, system string, programs programs, dir string) e
 		}
 	}()
 
-	err = r.measureBusy(ctx, server, tally)
+	err := r.measureBusy(ctx, tally)
 	cancel() // kills a publisher that has fallen behind
 	<-ended
 	return err
 }
 
 // measureBusy waits until the stream has ended, and records the results.
-func (r run) measureBusy(ctx context.Context, server processes, t *busyTally) error {
+func (r run) measureBusy(ctx context.Context, t *busyTally) error {
 	wait.Sleep(ctx, time.Until(t.begin.Load().Add(busyWarmUp)))
-	before, errBefore := measure(server)
+	before, errBefore := measure(r)
 	receivedBefore := t.received.Load()
 
 	wait.Sleep(ctx, r.busy)
-	after, errAfter := measure(server)
+	after, errAfter := measure(r)
 	received := t.received.Load() - receivedBefore
 
 	wait.Sleep(ctx, busyGrace)

@@ -7,7 +7,6 @@ import (
 
 	"chorale/api"
 	"chorale/client"
-	drill "chorale/cmd/bench/crowd"
 	"chorale/jepsen/procs"
 )
 
@@ -17,6 +16,8 @@ import (
 // chorale is the system that runs real Chorale nodes, and drives them through the Go client.
 type chorale struct {
 	binary string
+	flags  []string
+	single bool // one node instead of three
 	secure bool // the nodes have TLS, and publishers have a token
 
 	*procs.Cluster
@@ -24,7 +25,11 @@ type chorale struct {
 }
 
 func (c *chorale) Start(ctx context.Context, dir string) (err error) {
-	c.Cluster, err = procs.New(c.binary, dir, nodes)
+	size := nodes
+	if c.single {
+		size = 1
+	}
+	c.Cluster, err = procs.New(c.binary, dir, size, c.flags...)
 	if err == nil && c.secure {
 		err = c.Secure()
 	}
@@ -37,17 +42,7 @@ func (c *chorale) Start(ctx context.Context, dir string) (err error) {
 	return err
 }
 
-func (c *chorale) StartSingle(ctx context.Context, dir string, _ drill.Stream) (address string, err error) {
-	c.Cluster, err = procs.New(c.binary, dir, 1)
-	if err != nil {
-		return "", err
-	}
-	return c.Nodes[0].API, c.Cluster.Start(ctx)
-}
-
-func (c *chorale) Follow(ctx context.Context, s drill.Stream, subtree int, receive func([]byte)) (func(), error) {
-	return c.Subscribe(ctx, 0, s.Filter(subtree), false, receive)
-}
+func (c *chorale) Address(node int) string { return c.Nodes[node].API }
 
 func (c *chorale) Stop() {
 	if c.Cluster != nil {

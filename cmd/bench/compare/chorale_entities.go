@@ -10,7 +10,6 @@ import (
 	"slices"
 
 	"chorale/client"
-	"chorale/jepsen/procs"
 )
 
 // This file is Chorale's side of the scenario entities, which compares it with PostgreSQL as an event store. An order's
@@ -20,20 +19,14 @@ import (
 // choraleOrders is a cluster with a topic per order. All but loadFromFollower use the leader.
 type choraleOrders struct {
 	chorale
-	size             int // the number of nodes
 	httpAddress      string
-	token            string // empty without TLS
 	leader, follower *client.Client
 	web              http.Transport
 }
 
 func (c *choraleOrders) Fill(ctx context.Context, dir string, orders int) (err error) {
-	// With the default tip, a short run would find most orders in memory.
-	c.Cluster, err = procs.New(c.binary, dir, c.size, "--tip-size", "16MiB")
-	if err != nil {
-		return err
-	}
-	if err := c.Cluster.Start(ctx); err != nil {
+	c.flags = []string{"--tip-size", "16MiB"} // with the default tip, a short run would find most orders in memory
+	if err := c.Start(ctx, dir); err != nil {
 		return err
 	}
 
@@ -80,7 +73,7 @@ func (c *choraleOrders) connect(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	c.follower, err = dialWithToken(c.Cluster, c.Nodes[(slices.Index(c.Nodes, leader)+1)%c.size], c.token)
+	c.follower, err = dialWithToken(c.Cluster, c.Nodes[(slices.Index(c.Nodes, leader)+1)%len(c.Nodes)], c.token)
 	return err
 }
 

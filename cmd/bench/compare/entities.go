@@ -72,14 +72,9 @@ type shop struct {
 
 // entities measures small reads and conditional writes, while new orders arrive.
 func (r run) entities(name, binary, dir string) error {
-	s := shop{run: r}
-	switch name {
-	case "chorale":
-		s.store = &choraleOrders{chorale: chorale{binary: binary}, size: nodes}
-	case "chorale-single":
-		s.store = &choraleOrders{chorale: chorale{binary: binary}, size: 1}
-	case "postgres":
-		s.store = &postgresOrders{}
+	s := shop{run: r, store: &postgresOrders{}}
+	if name != "postgres" {
+		s.store = &choraleOrders{chorale: chorale{binary: binary, single: name == "chorale-single"}}
 	}
 	s.orders = max(r.total/eventsPerOrder, orderWorkers)
 	s.appended = make([]int, s.orders)
@@ -152,7 +147,7 @@ func (s *shop) measureAll(ctx context.Context) error {
 		s.measure(ctx, "load with one worker", 1, s.loading(s.store.LoadOrder)),
 		s.measure(ctx, "last message", orderWorkers, s.checkLast),
 	)
-	if c, ok := s.store.(*choraleOrders); ok && c.size > 1 {
+	if c, ok := s.store.(*choraleOrders); ok && !c.single {
 		err = errors.Join(err,
 			s.measure(ctx, "load from a follower, first pass", orderWorkers, s.loading(c.loadFromFollower)),
 			s.measure(ctx, "load from a follower", orderWorkers, s.loading(c.loadFromFollower)),

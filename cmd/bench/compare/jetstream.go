@@ -49,12 +49,13 @@ type jetStream struct {
 	procs []*exec.Cmd
 }
 
-func (j *jetStream) Start(ctx context.Context, dir string) error {
-	ports, err := procs.FreePorts(2 * nodes)
+// startServers doesn't wait for the servers. A single one belongs to no cluster.
+func (j *jetStream) startServers(dir string, n int) error {
+	ports, err := procs.FreePorts(2 * n)
 	if err != nil {
 		return err
 	}
-	clients, routes := ports[:nodes], ports[nodes:]
+	clients, routes := ports[:n], ports[n:]
 
 	var forClients, forRoutes string
 	if j.secure {
@@ -65,14 +66,17 @@ func (j *jetStream) Start(ctx context.Context, dir string) error {
 	}
 
 	j.dir, j.urls, j.procs = dir, nil, nil
-	for i := range nodes {
+	for i := range n {
 		config := fmt.Sprintf("server_name: n%d\nlisten: %q\nmax_payload: 8MB\njetstream {\n  store_dir: %q\n",
 			i, clients[i], filepath.Join(dir, fmt.Sprint(i)))
 		if j.fsync {
 			config += "  sync_interval: always\n"
 		}
-		config += fmt.Sprintf("}\ncluster {\n  name: compare\n  listen: %q\n  routes: [ nats://%s ]\n%s}\n%s",
-			routes[i], strings.Join(routes, ", nats://"), forRoutes, forClients)
+		config += "}\n" + forClients
+		if n > 1 {
+			config += fmt.Sprintf("cluster {\n  name: compare\n  listen: %q\n  routes: [ nats://%s ]\n%s}\n",
+				routes[i], strings.Join(routes, ", nats://"), forRoutes)
+		}
 		file := filepath.Join(dir, fmt.Sprintf("n%d.conf", i))
 		if err := os.WriteFile(file, []byte(config), 0o600); err != nil {
 			return err
@@ -85,6 +89,13 @@ func (j *jetStream) Start(ctx context.Context, dir string) error {
 		j.urls = append(j.urls, "nats://"+clients[i])
 		j.procs = append(j.procs, server)
 	}
+	return nil
+}
+
+func (j *jetStream) Start(ctx context.Context, dir string) error {
+	if err := j.startServers(dir, nodes); err != nil {
+		return err
+	}
 
 	if !j.perSubtree {
 		return j.createStream(ctx, stream, "app/**")
@@ -95,6 +106,21 @@ func (j *jetStream) Start(ctx context.Context, dir string) error {
 		}
 	}
 	return j.createStream(ctx, stream, liveSubtree+"/**")
+}
+
+// startSingle starts one server without streams, or with those that dir has. It returns a connection to that server.
+func (j *jetStream) startSingle(ctx context.Context, dir string) (js jetstream.JetStream, err error) {
+	if err := j.startServers(dir, 1); err != nil {
+		return nil, err
+	}
+
+	ctx, cancel := context.WithTimeout(ctx, startTimeout)
+	defer cancel()
+	err = await(ctx, func(context.Context) (err error) { // the server listens after it has opened its streams
+		_, js, err = j.connect(0)
+		return err
+	})
+	return js, err
 }
 
 func subtreeStream(i int) string { return fmt.Sprint(stream, i) }
@@ -133,6 +159,8 @@ func (j *jetStream) PIDs() (out []int) {
 	}
 	return out
 }
+
+func (j *jetStream) Address(node int) string { return j.urls[node] }
 
 func (j *jetStream) connect(node int, o ...jetstream.JetStreamOpt) (*nats.Conn, jetstream.JetStream, error) {
 	retrySoon := []nats.Option{nats.MaxReconnects(-1), nats.ReconnectWait(20 * time.Millisecond)}

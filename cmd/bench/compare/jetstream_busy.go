@@ -3,7 +3,7 @@ package main
 import (
 	"context"
 	"errors"
-	"fmt"
+	"strings"
 
 	drill "chorale/cmd/bench/crowd"
 
@@ -24,26 +24,29 @@ const republished = "live."
 
 // busyNATS is one NATS server. Without a stream, JetStream takes no part in a delivery.
 type busyNATS struct {
-	jetStreamArchive
+	jetStream
 	system string // nats, js or js-republish
+	load   drill.Stream
 }
 
-func (b *busyNATS) PIDs() []int { return []int{b.server.Process.Pid} }
+// streamOfSubtree returns the name of the stream that js has for a subtree's filter.
+func streamOfSubtree(filter string) string {
+	return strings.ReplaceAll(strings.TrimSuffix(filter, "/**"), "/", "-")
+}
 
-func (b *busyNATS) StartSingle(ctx context.Context, dir string, s drill.Stream) (string, error) {
-	if err := b.Start(ctx, dir); err != nil {
-		return "", err
-	}
-	js, err := b.connect()
+func (b *busyNATS) Start(ctx context.Context, dir string) error {
+	js, err := b.startSingle(ctx, dir)
 	if err != nil {
-		return "", err
+		return err
 	}
+	defer js.Conn().Close()
 
+	s := b.load
 	switch b.system {
 	case "js":
 		for subtree := 0; subtree < s.Subtrees && err == nil; subtree++ {
 			_, err = js.CreateStream(ctx, jetstream.StreamConfig{
-				Name:         fmt.Sprint(stream, subtree),
+				Name:         streamOfSubtree(s.Filter(subtree)),
 				Subjects:     []string{subject(s.Filter(subtree))},
 				Storage:      jetstream.FileStorage,
 				MaxConsumers: 2 * s.Clients, // the default is 1,000, and an ordered consumer may replace itself
@@ -59,26 +62,27 @@ func (b *busyNATS) StartSingle(ctx context.Context, dir string, s drill.Stream) 
 			AllowBatchPublish: true,
 		})
 	}
-	return b.address, err
+	return err
 }
 
-func (b *busyNATS) Follow(ctx context.Context, s drill.Stream, subtree int, receive func([]byte)) (func(), error) {
+// Subscribe begins with the next message, because there are no earlier ones.
+func (b *busyNATS) Subscribe(ctx context.Context, _ int, filter string, _ bool, receive func([]byte)) (func(), error) {
 	// The default handler would print a line for each slow client. The share that was delivered shows them.
-	conn, err := nats.Connect(b.address, nats.ErrorHandler(func(*nats.Conn, *nats.Subscription, error) {}))
+	conn, err := nats.Connect(b.urls[0], nats.ErrorHandler(func(*nats.Conn, *nats.Subscription, error) {}))
 	if err != nil {
 		return nil, err
 	}
 
 	handle := func(m *nats.Msg) { receive(m.Data) }
-	switch filter := subject(s.Filter(subtree)); b.system {
+	switch b.system {
 	case "nats":
-		_, err = conn.Subscribe(filter, handle)
+		_, err = conn.Subscribe(subject(filter), handle)
 	case "js-republish":
-		_, err = conn.Subscribe(republished+filter, handle)
+		_, err = conn.Subscribe(republished+subject(filter), handle)
 	case "js": // an ordered consumer is in memory and needs no acknowledgements; pushing is faster for new messages
 		var push nats.JetStreamContext
 		if push, err = conn.JetStream(); err == nil {
-			_, err = push.Subscribe("", handle, nats.OrderedConsumer(), nats.BindStream(fmt.Sprint(stream, subtree)))
+			_, err = push.Subscribe("", handle, nats.OrderedConsumer(), nats.BindStream(streamOfSubtree(filter)))
 		}
 	}
 

@@ -3,16 +3,9 @@ package main
 import (
 	"context"
 	"errors"
-	"net"
-	"os/exec"
-	"path/filepath"
 	"strings"
 	"time"
 
-	"chorale/cmd/bench/accounts"
-	"chorale/jepsen/procs"
-
-	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
 )
 
@@ -20,74 +13,48 @@ import (
 
 // jetStreamArchive is one NATS server with one stream in files.
 type jetStreamArchive struct {
-	binary, address string
-	server          *exec.Cmd
-	conns           []*nats.Conn
+	server  jetStream
+	clients []jetstream.JetStream
 }
 
 func (j *jetStreamArchive) Start(ctx context.Context, dir string) error {
-	ports, err := procs.FreePorts(1)
-	if err != nil {
-		return err
+	js, err := j.server.startSingle(ctx, dir)
+	if err == nil {
+		j.clients = append(j.clients, js)
 	}
-	j.address = ports[0]
-	host, port, _ := net.SplitHostPort(j.address)
-
-	server := exec.Command(j.binary, "-js", "-sd", dir, "-a", host, "-p", port, "-l", filepath.Join(dir, "log"))
-	if err := server.Start(); err != nil {
-		return err
-	}
-	j.server = server
-
-	ctx, cancel := context.WithTimeout(ctx, startTimeout)
-	defer cancel()
-	return await(ctx, func(context.Context) error { // the server listens after it has opened its streams
-		_, err := j.connect()
-		return err
-	})
+	return err
 }
 
-func (j *jetStreamArchive) PID() int { return j.server.Process.Pid }
+func (j *jetStreamArchive) PID() int { return j.server.PIDs()[0] }
 
 func (j *jetStreamArchive) connect() (jetstream.JetStream, error) {
-	conn, err := nats.Connect(j.address)
-	if err != nil {
-		return nil, err
+	_, js, err := j.server.connect(0)
+	if err == nil {
+		j.clients = append(j.clients, js)
 	}
-	j.conns = append(j.conns, conn)
-	return jetstream.New(conn)
+	return js, err
 }
 
 // Stop kills the server, because it may be busy with consumers for a long time.
 func (j *jetStreamArchive) Stop() {
-	for _, conn := range j.conns {
-		conn.Close()
+	for _, js := range j.clients {
+		js.Conn().Close()
 	}
-	if j.server != nil {
-		_ = kill(j.server)
-	}
-	j.conns, j.server = nil, nil
+	j.clients = nil
+	j.server.Stop()
 }
 
-func (j *jetStreamArchive) Load(ctx context.Context, s *accounts.Stream, messages span) (span, error) {
-	defer shutDown(j.server) // writes the index of the stream
-	js, err := j.connect()
-	if err != nil {
-		return messages, err
-	}
-	_, err = js.CreateStream(ctx, jetstream.StreamConfig{
+func (j *jetStreamArchive) Load(ctx context.Context, h history) error {
+	defer shutDown(j.server.procs[0]) // writes the index of the stream
+	js := j.clients[0]
+	_, err := js.CreateStream(ctx, jetstream.StreamConfig{
 		Name: stream, Subjects: []string{"bank.>"}, Storage: jetstream.FileStorage, AllowBatchPublish: true,
-		FirstSeq: messages.after + 1,
+		FirstSeq: h.after + 1,
 	})
-
-	p := &natsPublisher{conn: js.Conn(), js: js, inBatches: true}
-	var topic string
-	var payload []byte
-	for seq := messages.after + 1; seq <= messages.last && err == nil; seq++ {
-		topic, payload = s.Message(payload[:0], seq)
-		err = p.Publish(topic, payload, nil)
+	if err != nil {
+		return err
 	}
-	return messages, errors.Join(err, p.Close())
+	return publishAll(&natsPublisher{conn: js.Conn(), js: js, inBatches: true}, h.message, h.span)
 }
 
 // Publisher waits only for the first acknowledgement, which shows that the stream takes the messages. A server that is
@@ -108,13 +75,16 @@ func (j *jetStreamArchive) Publisher(ctx context.Context) (func(string, []byte) 
 	}, err
 }
 
-// Connect returns a client with the cheapest kind of consumer: in memory, and without acknowledgements. An ordered
+// Client returns a client with the cheapest kind of consumer: in memory, and without acknowledgements. An ordered
 // consumer has the same settings, but it would start again whenever the busy server misses a heartbeat.
-func (j *jetStreamArchive) Connect(context.Context) (recoverer, error) {
+func (j *jetStreamArchive) Client(_ context.Context, connecting bool) (reader, error) {
+	if connecting {
+		return nil, errors.ErrUnsupported
+	}
 	js, err := j.connect()
-	return func(ctx context.Context, check *accounts.Check) error {
+	return func(ctx context.Context, q query, receive receiver) error {
 		consumer, err := js.CreateConsumer(ctx, stream, jetstream.ConsumerConfig{
-			FilterSubject: subject(check.Filter()), AckPolicy: jetstream.AckNonePolicy, MemoryStorage: true,
+			FilterSubject: subject(q.filters[0]), AckPolicy: jetstream.AckNonePolicy, MemoryStorage: true,
 			InactiveThreshold: time.Hour,
 		})
 		if err != nil {
@@ -137,7 +107,7 @@ func (j *jetStreamArchive) Connect(context.Context) (recoverer, error) {
 			if err != nil {
 				return err
 			}
-			if err := check.Next(meta.Sequence.Stream, strings.ReplaceAll(m.Subject(), ".", "/"), m.Data()); err != nil {
+			if err := receive(meta.Sequence.Stream, strings.ReplaceAll(m.Subject(), ".", "/"), m.Data()); err != nil {
 				return err
 			}
 		}

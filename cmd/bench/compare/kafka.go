@@ -99,7 +99,8 @@ func (k *kafka) exercise(ctx context.Context, duration time.Duration) (err error
 	return err
 }
 
-func (k *kafka) PIDs() []int { return k.cluster.PIDs() }
+func (k *kafka) PIDs() []int             { return k.cluster.PIDs() }
+func (k *kafka) Address(node int) string { return k.cluster.brokers[node].Address }
 
 // LeaderIndex returns the leader of the first partition.
 func (k *kafka) LeaderIndex(ctx context.Context) (int, error) {

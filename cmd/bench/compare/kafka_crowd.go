@@ -9,8 +9,6 @@ import (
 	"strings"
 	"time"
 
-	"chorale/cmd/bench/accounts"
-
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
@@ -57,41 +55,35 @@ func partitionOfAccount(name string) int32 {
 // compress much less.
 var bulkProducer = []kgo.Opt{kgo.ProducerLinger(time.Second), kgo.ProducerBatchCompression(kgo.ZstdCompression())}
 
-func (k *kafkaArchive) Load(ctx context.Context, s *accounts.Stream, messages span) (_ span, err error) {
+func (k *kafkaArchive) Load(ctx context.Context, h history) (err error) {
 	k.live, err = k.cluster.createTopic(ctx, kafkaSetup{partitions: 1})
 	if err != nil {
-		return messages, err
+		return err
 	}
 	k.history, err = k.cluster.createTopic(ctx, kafkaSetup{partitions: accountPartitions})
 	if err != nil {
-		return messages, err
+		return err
 	}
 
 	p, err := k.cluster.producer(ctx, k.history, partitionOfAccount, bulkProducer...)
 	if err != nil {
-		return messages, err
+		return err
 	}
-	var topic string
-	var payload []byte
-	for seq := messages.after + 1; seq <= messages.last && err == nil; seq++ {
-		topic, payload = s.Message(payload[:0], seq)
-		err = p.Publish(topic, payload, nil)
+	if err := publishAll(p, h.message, h.span); err != nil {
+		return err
 	}
-	if err := errors.Join(err, p.Close()); err != nil {
-		return messages, err
-	}
-
-	return messages, k.warmUpReads(ctx, s.Between(messages.after, messages.last))
+	return k.warmUpReads(ctx, h)
 }
 
 // warmUpReads lets the JVM compile the code for new connections, and for reading old messages.
-func (k *kafkaArchive) warmUpReads(ctx context.Context, h *accounts.History) error {
-	for account := range 250 {
-		read, err := k.Connect(ctx)
+func (k *kafkaArchive) warmUpReads(ctx context.Context, h history) error {
+	for n := range uint64(250) {
+		read, err := k.Client(ctx, false)
 		if err != nil {
 			return err
 		}
-		if err := read(ctx, h.Check(account)); err != nil {
+		topic, _ := h.message(nil, h.after+n+1)
+		if err := read(ctx, query{filters: []string{topic}}, discard); err != nil {
 			return err
 		}
 	}
@@ -107,9 +99,12 @@ func (k *kafkaArchive) Publisher(ctx context.Context) (func(string, []byte) erro
 	return func(topic string, payload []byte) error { return p.Publish(topic, payload, nil) }, nil
 }
 
-// Connect returns a client that sends its own fetch requests. The usual consumer would open its connection, and load
+// Client returns a client that sends its own fetch requests. The usual consumer would open its connection, and load
 // the metadata of all partitions, during the measurement.
-func (k *kafkaArchive) Connect(ctx context.Context) (recoverer, error) {
+func (k *kafkaArchive) Client(ctx context.Context, connecting bool) (reader, error) {
+	if connecting {
+		return nil, errors.ErrUnsupported
+	}
 	conn, err := k.cluster.connect()
 	if err != nil {
 		return nil, err
@@ -118,8 +113,8 @@ func (k *kafkaArchive) Connect(ctx context.Context) (recoverer, error) {
 	broker := conn.SeedBrokers()[0]
 	_, err = broker.Request(ctx, kmsg.NewPtrFetchRequest()) // opens the connection
 
-	return func(ctx context.Context, check *accounts.Check) error {
-		partition, prefix := partitionOfAccount(check.Filter()), keyPrefix(check.Filter())
+	return func(ctx context.Context, q query, receive receiver) error {
+		partition, prefix := partitionOfAccount(q.filters[0]), keyPrefix(q.filters[0])
 		for offset, end := int64(0), int64(1); offset < end; {
 			fetched, next, err := k.fetch(ctx, broker, partition, offset)
 			if err != nil {
@@ -129,7 +124,7 @@ func (k *kafkaArchive) Connect(ctx context.Context) (recoverer, error) {
 
 			for _, r := range fetched.Records {
 				if bytes.HasPrefix(r.Key, prefix) {
-					if err := check.Next(seqOf(r.Value), string(r.Key), r.Value); err != nil {
+					if err := receive(seqOf(r.Value), string(r.Key), r.Value); err != nil {
 						return err
 					}
 				}

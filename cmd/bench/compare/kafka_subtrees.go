@@ -15,35 +15,38 @@ import (
 // kafkaSubtrees is Kafka's side of the scenario large: one broker, on which each subtree that a client reads has its
 // own topic with one partition. The batches are large and compressed with zstd, and the broker sends them as they are.
 type kafkaSubtrees struct {
-	cluster kafkaCluster
-	history dividedHistory
-	topics  map[subtree]kafkaTopic
+	kafkaArchive
+	last   uint64 // of the history
+	topics map[subtree]kafkaTopic
 }
 
 // largeFetch has room for many batches. A fetch cuts off its last batch, and the next one transfers that batch again.
 const largeFetch = 4 << 20
 
-func (k *kafkaSubtrees) Fill(ctx context.Context, dir string, h dividedHistory) error {
-	k.cluster.dir, k.history, k.topics = dir, h, map[subtree]kafkaTopic{}
-	if err := k.cluster.start(ctx); err != nil {
-		return err
-	}
+// Start doesn't warm the broker up, because Load does that with reads.
+func (k *kafkaSubtrees) Start(ctx context.Context, dir string) error {
+	k.cluster.dir = dir
+	return k.cluster.start(ctx)
+}
+
+func (k *kafkaSubtrees) Load(ctx context.Context, h history) error {
+	k.last, k.topics = h.last, map[subtree]kafkaTopic{}
 	for _, s := range h.subtrees {
-		if err := k.fillTopic(ctx, s); err != nil {
+		if err := k.fillTopic(ctx, h, s); err != nil {
 			return err
 		}
 	}
 
 	log.Printf("  warming up Kafka for %s", k.cluster.warmUp)
 	for begun := time.Now(); time.Since(begun) < k.cluster.warmUp; {
-		if err := k.read(ctx, h.subtrees[0], 0, func(uint64, string, []byte) error { return nil }); err != nil {
+		if err := k.read(ctx, h.subtrees[0].after(0), discard); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-func (k *kafkaSubtrees) fillTopic(ctx context.Context, s subtree) (err error) {
+func (k *kafkaSubtrees) fillTopic(ctx context.Context, h history, s subtree) (err error) {
 	k.topics[s], err = k.cluster.createTopic(ctx, kafkaSetup{partitions: 1})
 	if err != nil {
 		return err
@@ -52,24 +55,22 @@ func (k *kafkaSubtrees) fillTopic(ctx context.Context, s subtree) (err error) {
 	if err != nil {
 		return err
 	}
-
-	var topic string
-	var payload []byte
-	for n := uint64(0); n < k.history.count(s) && err == nil; n++ {
-		topic, payload = k.history.message(payload[:0], s.seq(n))
-		err = p.Publish(topic, payload, nil)
-	}
-	return errors.Join(err, p.Close())
+	nth := func(buf []byte, n uint64) (string, []byte) { return h.message(buf, s.seq(n-1)) }
+	return publishAll(p, nth, span{last: s.countUpTo(h.last)})
 }
 
-func (k *kafkaSubtrees) PID() int { return k.cluster.brokers[0].PID() }
-func (k *kafkaSubtrees) Stop()    { k.cluster.stop() }
+func (k *kafkaSubtrees) Stop() { k.cluster.stop() }
 
-// Reader opens no connections in advance, so the measured time includes connecting.
-func (k *kafkaSubtrees) Reader(context.Context, int) (subtreeReader, error) { return k.read, nil }
+func (k *kafkaSubtrees) Client(_ context.Context, connecting bool) (reader, error) {
+	if !connecting {
+		return nil, errors.ErrUnsupported
+	}
+	return k.read, nil
+}
 
-func (k *kafkaSubtrees) read(ctx context.Context, s subtree, after uint64, receive receiver) error {
-	next := dividedHistory{last: after}.count(s) // an offset
+func (k *kafkaSubtrees) read(ctx context.Context, q query, receive receiver) error {
+	s := q.subtree
+	next := s.countUpTo(q.after) // an offset
 	conn, err := k.cluster.connect(
 		kgo.ConsumePartitions(map[string]map[int32]kgo.Offset{k.topics[s].name: {0: kgo.NewOffset().At(int64(next))}}),
 		kgo.FetchMaxPartitionBytes(largeFetch),
@@ -81,7 +82,7 @@ func (k *kafkaSubtrees) read(ctx context.Context, s subtree, after uint64, recei
 	}
 	defer conn.Close()
 
-	for end := k.history.count(s); next < end; {
+	for end := s.countUpTo(k.last); next < end; {
 		fetches := conn.PollFetches(ctx)
 		if err := fetches.Err(); err != nil {
 			return err

@@ -144,8 +144,11 @@ func (b *pgBouncer) fillPools(ctx context.Context) error {
 	return clients.Wait()
 }
 
-func (b *pgBouncer) Unconnected(context.Context) (recoverer, error) {
-	return connectingRecoverer(b.appURL(b.address))
+func (b *pgBouncer) Client(_ context.Context, connecting bool) (reader, error) {
+	if !connecting {
+		return nil, errors.ErrUnsupported
+	}
+	return connectingReader(b.appURL(b.address))
 }
 
 func (b *pgBouncer) Stop() {

@@ -15,7 +15,6 @@ import (
 	"slices"
 	"unsafe"
 
-	"chorale/cmd/bench/accounts"
 	"chorale/jepsen/procs"
 
 	"github.com/jackc/pgx/v5/pgconn"
@@ -153,9 +152,9 @@ func (p *postgres) Stop() {
 // Load divides the messages equally among the partitions of the table m. With retention by age, PostgreSQL's manual
 // recommends a partition for each period, because dropping a partition is much cheaper than deleting its rows. Each
 // partition is in the state after a nightly REINDEX. One more partition, which is empty, takes the new messages.
-func (p *postgres) Load(ctx context.Context, s *accounts.Stream, messages span) (span, error) {
+func (p *postgres) Load(ctx context.Context, h history) error {
 	if err := p.exec(ctx, "create table m "+columns+" partition by range (seq)"); err != nil {
-		return messages, err
+		return err
 	}
 
 	// A COPY uses only one core, so several partitions are filled at once.
@@ -166,24 +165,24 @@ func (p *postgres) Load(ctx context.Context, s *accounts.Stream, messages span) 
 			if err := p.growPool(running); err != nil {
 				return err
 			}
-			return p.loadPartition(running, fmt.Sprint("m", i+1), s, messages.part(i, p.partitions))
+			return p.loadPartition(running, fmt.Sprint("m", i+1), h.message, h.part(i, p.partitions))
 		})
 	}
 	if err := group.Wait(); err != nil {
-		return messages, err
+		return err
 	}
 
-	return messages, p.exec(ctx, fmt.Sprintf("create table today partition of m for values from (%d) to (maxvalue); "+
-		"create unique index on today (topic, seq) include (payload)", messages.last+1))
+	return p.exec(ctx, fmt.Sprintf("create table today partition of m for values from (%d) to (maxvalue); "+
+		"create unique index on today (topic, seq) include (payload)", h.last+1))
 }
 
-func (p *postgres) loadPartition(ctx context.Context, name string, s *accounts.Stream, messages span) error {
+func (p *postgres) loadPartition(ctx context.Context, name string, message generator, messages span) error {
 	// A partition that gets no more rows needs no free space in its index.
 	err := p.createTable(ctx, table{name: name, index: byTopic, fillFactor: 100}, func(rows *copyWriter) {
 		var topic string
 		var payload []byte
 		for seq := messages.after + 1; seq <= messages.last; seq++ {
-			topic, payload = s.Message(payload[:0], seq)
+			topic, payload = message(payload[:0], seq)
 			rows.add(seq, topic, payload)
 		}
 	})

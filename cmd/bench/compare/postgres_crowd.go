@@ -8,7 +8,6 @@ import (
 	"strings"
 	"time"
 
-	"chorale/cmd/bench/accounts"
 	"chorale/cmd/bench/live"
 
 	"github.com/jackc/pgx/v5/pgconn"
@@ -31,11 +30,11 @@ var recoverQueries = map[string]string{
 }
 
 // recoverQuery returns the name and the arguments of a client's query.
-func recoverQuery(check *accounts.Check) (name string, args [][]byte) {
-	if len(check.Filters()) > 1 {
-		return "list", [][]byte{[]byte("{" + strings.Join(check.Topics(), ",") + "}")}
+func recoverQuery(q query) (name string, args [][]byte) {
+	if len(q.filters) > 1 {
+		return "list", [][]byte{[]byte("{" + strings.Join(q.topics, ",") + "}")}
 	}
-	root := strings.TrimSuffix(check.Filter(), "/**")
+	root := strings.TrimSuffix(q.filters[0], "/**")
 	return "range", [][]byte{[]byte(root + "/"), []byte(root + "0")} // the digit follows the slash in ASCII
 }
 
@@ -52,27 +51,28 @@ func planRecoveries(ctx context.Context, conn *pgconn.PgConn) error {
 	return nil
 }
 
-// Connect returns a client of the pool. Its first call opens all connections.
-func (p *postgres) Connect(ctx context.Context) (recoverer, error) {
+// Client returns a client of the pool, and its first call opens all connections. For a connecting client, the server
+// starts a process instead.
+func (p *postgres) Client(ctx context.Context, connecting bool) (reader, error) {
+	if connecting {
+		return connectingReader(p.url)
+	}
 	if len(p.pool) == poolSize {
 		return p.recover, nil
 	}
 	return p.recover, p.preparePool(ctx, poolSize, func(conn *pgconn.PgConn) error { return planRecoveries(ctx, conn) })
 }
 
-func (p *postgres) recover(ctx context.Context, check *accounts.Check) error {
+func (p *postgres) recover(ctx context.Context, q query, receive receiver) error {
 	conn := <-p.pool
 	defer func() { p.pool <- conn }()
 
-	name, args := recoverQuery(check)
-	return passRows(conn.ExecPrepared(ctx, name, args, nil, inBinary), check.Next)
+	name, args := recoverQuery(q)
+	return passRows(conn.ExecPrepared(ctx, name, args, nil, inBinary), receive)
 }
 
-// Unconnected returns a client for which the server starts a process.
-func (p *postgres) Unconnected(context.Context) (recoverer, error) { return connectingRecoverer(p.url) }
-
-// connectingRecoverer returns a client that connects with TLS, and then prepares and runs its query in one round trip.
-func connectingRecoverer(url string) (recoverer, error) {
+// connectingReader returns a client that connects with TLS, and then prepares and runs its query in one round trip.
+func connectingReader(url string) (reader, error) {
 	config, err := pgconn.ParseConfig(url)
 	if err != nil {
 		return nil, err
@@ -80,14 +80,14 @@ func connectingRecoverer(url string) (recoverer, error) {
 	// Before version 18, PostgreSQL accepts only this curve, and a wrong guess would cost another round trip.
 	config.TLSConfig.CurvePreferences = []tls.CurveID{tls.CurveP256}
 
-	return func(ctx context.Context, check *accounts.Check) error {
+	return func(ctx context.Context, q query, receive receiver) error {
 		conn, err := pgconn.ConnectConfig(ctx, config)
 		if err != nil {
 			return err
 		}
 		defer conn.Close(ctx)
 
-		name, args := recoverQuery(check)
+		name, args := recoverQuery(q)
 		pipeline := conn.StartPipeline(ctx)
 		pipeline.SendPrepare(name, recoverQueries[name], nil)
 		pipeline.SendQueryPrepared(name, args, nil, inBinary)
@@ -102,7 +102,7 @@ func connectingRecoverer(url string) (recoverer, error) {
 		if err != nil {
 			return err
 		}
-		if err := passRows(rows.(*pgconn.ResultReader), check.Next); err != nil {
+		if err := passRows(rows.(*pgconn.ResultReader), receive); err != nil {
 			return err
 		}
 		return pipeline.Close() // a pooler would drop its connection to the server if the client left before the end

@@ -15,12 +15,18 @@ import (
 // would first have to sort millions of rows.
 type postgresSubtrees struct {
 	postgres
-	buffers string // the size of the shared buffers, into which all indexes must fit
-	withTLS bool   // and a password, once the tables are filled
+	withTLS bool // and a password, once the tables are filled
+}
 
-	// pooled makes Reader open all connections in advance, as a pooler such as PgBouncer would have. The server starts
-	// their processes one after the other, which takes seconds once the first queries keep the cores busy.
-	pooled bool
+// newPostgresSubtrees takes the size of the shared buffers, into which all indexes must fit.
+func newPostgresSubtrees(buffers string, withTLS bool) *postgresSubtrees {
+	settings := []string{
+		"shared_buffers=" + buffers,
+		"random_page_cost=1.1", // the usual value for an SSD or a cached table
+		"maintenance_work_mem=512MB",
+		"max_connections=300", // one for each service
+	}
+	return &postgresSubtrees{postgres{settings: settings}, withTLS}
 }
 
 func tableOf(s subtree) string { return fmt.Sprintf("subtree_%d_of_%d", s.number, s.of) }
@@ -29,17 +35,7 @@ func subtreeQuery(s subtree, after uint64) string {
 	return fmt.Sprintf("select seq, topic, payload from %s where seq > %d order by seq", tableOf(s), after)
 }
 
-func (p *postgresSubtrees) Fill(ctx context.Context, dir string, h dividedHistory) error {
-	p.settings = []string{
-		"shared_buffers=" + p.buffers,
-		"random_page_cost=1.1", // the usual value for an SSD or a cached table
-		"maintenance_work_mem=512MB",
-		"max_connections=300", // one for each service
-	}
-	if err := p.Start(ctx, dir); err != nil {
-		return err
-	}
-
+func (p *postgresSubtrees) Load(ctx context.Context, h history) error {
 	// A COPY uses only one core, so several tables are filled at once.
 	group, running := errgroup.WithContext(ctx)
 	group.SetLimit(runtime.NumCPU())
@@ -55,14 +51,14 @@ func (p *postgresSubtrees) Fill(ctx context.Context, dir string, h dividedHistor
 		return err
 	}
 	if p.withTLS {
-		if err := p.restartSecurely(ctx, dir); err != nil {
+		if err := p.restartSecurely(ctx, p.server.Dir); err != nil {
 			return err
 		}
 	}
 	return p.prewarm(ctx)
 }
 
-func (p *postgresSubtrees) fillTable(ctx context.Context, h dividedHistory, s subtree) error {
+func (p *postgresSubtrees) fillTable(ctx context.Context, h history, s subtree) error {
 	if err := p.growPool(ctx); err != nil {
 		return err
 	}
@@ -70,7 +66,7 @@ func (p *postgresSubtrees) fillTable(ctx context.Context, h dividedHistory, s su
 	err := p.createTable(ctx, table{name: tableOf(s), index: bySeq, fillFactor: 100}, func(rows *copyWriter) {
 		var topic string
 		var payload []byte
-		for n := range h.count(s) {
+		for n := range s.countUpTo(h.last) {
 			topic, payload = h.message(payload[:0], s.seq(n))
 			rows.add(s.seq(n), topic, payload)
 		}
@@ -91,29 +87,25 @@ func (p *postgresSubtrees) prewarm(ctx context.Context) error {
 	return admin.Exec(ctx, "select pg_prewarm(indexrelid) from pg_stat_user_indexes").Close()
 }
 
-// Reader streams the rows of one query in the binary format. That costs the server no more than COPY does. TCP's flow
+// Client streams the rows of one query in the binary format. That costs the server no more than COPY does. TCP's flow
 // control holds the server back while a client is busy.
-func (p *postgresSubtrees) Reader(ctx context.Context, clients int) (subtreeReader, error) {
+func (p *postgresSubtrees) Client(ctx context.Context, connecting bool) (reader, error) {
 	connect := func(ctx context.Context) (*pgconn.PgConn, error) { return pgconn.Connect(ctx, p.url) }
-	if p.pooled {
-		idle := make(chan *pgconn.PgConn, clients)
-		for range clients {
-			conn, err := connect(ctx)
-			if err != nil {
-				return nil, err
-			}
-			idle <- conn
+	if !connecting {
+		open, err := connect(ctx)
+		if err != nil {
+			return nil, err
 		}
-		connect = func(context.Context) (*pgconn.PgConn, error) { return <-idle, nil }
+		connect = func(context.Context) (*pgconn.PgConn, error) { return open, nil }
 	}
 
-	return func(ctx context.Context, s subtree, after uint64, receive receiver) error {
+	return func(ctx context.Context, q query, receive receiver) error {
 		conn, err := connect(ctx)
 		if err != nil {
 			return err
 		}
 		defer conn.Close(ctx) // this ends the query, whereas closing its rows would read all that remain
-		return passRows(conn.ExecParams(ctx, subtreeQuery(s, after), nil, nil, nil, inBinary), receive)
+		return passRows(conn.ExecParams(ctx, subtreeQuery(q.subtree, q.after), nil, nil, nil, inBinary), receive)
 	}, nil
 }
 

@@ -51,7 +51,7 @@ const (
 
 // firm is the state of the scenario.
 type firm struct {
-	subtreeServers
+	archives
 	messages *drill.History
 	subtrees map[int][]subtree // by their number, which each crowd chooses
 }
@@ -71,9 +71,9 @@ func (f *firm) prepare(programs programs, dir string, total int) error {
 		Nested:   true,
 	}
 	whole := f.messages.Whole()
-	history := dividedHistory{
+	stored := history{
 		message: func(buf []byte, seq uint64) (string, []byte) { return whole.Message(int(seq-1), buf) },
-		last:    uint64(total),
+		span:    span{last: uint64(total)},
 	}
 
 	// PostgreSQL gets a copy of the history for each crowd. With only the tables of the ten subtrees, it would have to
@@ -83,15 +83,15 @@ func (f *firm) prepare(programs programs, dir string, total int) error {
 		for i, part := range f.messages.Subtrees(crowd.subtrees) {
 			f.subtrees[crowd.subtrees] = append(f.subtrees[crowd.subtrees], subtree{part.Filter, i, crowd.subtrees})
 		}
-		history.subtrees = append(history.subtrees, f.subtrees[crowd.subtrees]...)
+		stored.subtrees = append(stored.subtrees, f.subtrees[crowd.subtrees]...)
 	}
 
-	f.subtreeServers = subtreeServers{
+	f.archives = archives{
 		dir:     filepath.Join(dir, "services"),
-		history: history,
-		servers: map[string]subtreeServer{
-			"chorale":  newChoraleSubtrees(programs.chorale, false),
-			"postgres": &postgresSubtrees{buffers: "5GB", pooled: true},
+		history: stored,
+		servers: map[string]archive{
+			"chorale":  &choraleArchive{binary: programs.chorale},
+			"postgres": newPostgresSubtrees("5GB", false),
 		},
 	}
 	return nil
@@ -102,7 +102,7 @@ func (f *firm) run(name string, r run) error {
 	ctx, cancel := context.WithTimeout(context.Background(), scenarioTimeout+2*r.busy)
 	defer cancel()
 
-	server, err := f.get(ctx, name)
+	server, err := f.running(ctx, name)
 	if err != nil {
 		return err
 	}
@@ -120,8 +120,8 @@ func (f *firm) run(name string, r run) error {
 var errServiceDone = errors.New("the service is done")
 
 // feed passes a service its messages until it is done.
-func feed(ctx context.Context, service *drill.Service, s subtree, read subtreeReader) error {
-	err := read(ctx, s, service.After, func(seq uint64, topic string, payload []byte) error {
+func feed(ctx context.Context, service *drill.Service, s subtree, read reader) error {
+	err := read(ctx, s.after(service.After), func(seq uint64, topic string, payload []byte) error {
 		if err := service.Receive(seq, topic, payload); err != nil || !service.Done() {
 			return err
 		}
@@ -134,7 +134,7 @@ func feed(ctx context.Context, service *drill.Service, s subtree, read subtreeRe
 	return cmp.Or(err, errors.New("the server has ended the read before the last message"))
 }
 
-func (f *firm) measure(ctx context.Context, server subtreeServer, crowd serviceCrowd, r run) error {
+func (f *firm) measure(ctx context.Context, server archive, crowd serviceCrowd, r run) error {
 	services := &drill.Services{
 		Clients:  crowd.clients,
 		Subtrees: crowd.subtrees,
@@ -150,9 +150,17 @@ func (f *firm) measure(ctx context.Context, server subtreeServer, crowd serviceC
 	if err != nil {
 		return err
 	}
-	read, err := server.Reader(ctx, crowd.clients)
-	if err != nil {
-		return err
+
+	// PostgreSQL's connections are open, as a pooler such as PgBouncer would have them. The server starts their processes
+	// one after the other, which takes seconds once the first queries keep the cores busy.
+	_, pooled := server.(*postgresSubtrees)
+	readers := make(chan reader, crowd.clients)
+	for range crowd.clients {
+		read, err := server.Client(ctx, !pooled)
+		if err != nil {
+			return err
+		}
+		readers <- read
 	}
 
 	// The memory is read only once, because that takes much CPU time if the server has hundreds of processes.
@@ -165,7 +173,7 @@ func (f *firm) measure(ctx context.Context, server subtreeServer, crowd serviceC
 	})
 
 	report := services.Run(ctx, func(ctx context.Context, s *drill.Service) error {
-		return feed(ctx, s, f.subtrees[crowd.subtrees][s.Subtree], read)
+		return feed(ctx, s, f.subtrees[crowd.subtrees][s.Subtree], <-readers)
 	})
 	if err := errors.Join(report.Err(), sampling.Wait()); err != nil {
 		return err

@@ -26,7 +26,7 @@ func (f figures) publishAlone(root string, names []string) error {
 
 	blocks, commit := f.blocks(), f.setup().Commit
 	for _, name := range names {
-		block := blocks[name] + " These figures are from commit " + commit + "."
+		block := blocks[name] + " " + strings.Replace(f.setup().String(), "All figures", "These figures", 1)
 		files[benchmarksPage], err = replaceBlock(files[benchmarksPage], name, block)
 		if err != nil {
 			return fmt.Errorf("%s: %w", benchmarksPage, err)

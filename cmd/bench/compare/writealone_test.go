@@ -30,7 +30,7 @@ func TestPublishAlone(t *testing.T) {
 
 	for page, want := range map[string]string{
 		readmePage:     "with TLS on 1 Gbit/s (commit later) | 1 | ",
-		benchmarksPage: only.blocks()["large"] + " These figures are from commit later.\n",
+		benchmarksPage: only.blocks()["large"] + " These figures are from commit later, ",
 	} {
 		got := read(t, root, page)
 		if !strings.Contains(got, want) {

@@ -14,17 +14,16 @@ import (
 	"chorale/api"
 	"chorale/client"
 	"chorale/client/admin"
-	"chorale/cmd/bench/accounts"
 	"chorale/internal/certs"
 	"chorale/internal/wait"
 	"chorale/jepsen/procs"
 )
 
-// This file is Chorale's side of the scenario crowd, in which many clients recover their accounts at once.
+// This file is Chorale's side of the scenarios crowd, large and services.
 //
 // A steady stream never ends, so its crowd never finds all merges finished. But the benchmark has to end the stream, in
 // order to repeat the measurement with cold caches. If the node simply went on, retention would delete messages and
-// merges would combine the sorted runs, and both would make the crowd faster. So Load freezes the files.
+// merges would combine the sorted runs, and both would make the crowd faster. So it freezes the files.
 
 // choraleArchive is one node with default settings.
 type choraleArchive struct {
@@ -37,7 +36,7 @@ type choraleArchive struct {
 	user    client.Options // see userOptions
 	clients []*client.Client
 	control *client.Client // one of the clients, which has all rights
-	frozen  *frozenFiles   // nil until Load has finished
+	frozen  *frozenFiles   // nil until freeze
 }
 
 // frozenFiles describes the history at the end of the stream.
@@ -136,28 +135,19 @@ func (c *choraleArchive) Stop() {
 	}
 }
 
-// Load publishes the stream from its first message on, and freezes the files. It leaves the node stopped. On a steady
-// stream, retention keeps about as many messages as the span has.
-func (c *choraleArchive) Load(ctx context.Context, s *accounts.Stream, messages span) (span, error) {
+// Load publishes the stream from its first message on. On a steady stream, retention keeps about as many messages as
+// the history has. After a bulk load, the node finishes its merges, like PostgreSQL, which has finished its indexes.
+func (c *choraleArchive) Load(ctx context.Context, h history) error {
 	if c.pace > 0 {
-		policy := admin.RetentionPolicy{Filter: "**", MaxAge: c.timeFor(messages.count())}
+		policy := admin.RetentionPolicy{Filter: "**", MaxAge: c.timeFor(h.count())}
 		if _, err := admin.New(c.control).SetRetention(ctx, policy); err != nil {
-			return span{}, err
+			return err
 		}
 	}
-	if err := c.publish(ctx, s.Message, messages.last); err != nil {
-		return span{}, err
+	if err := c.publish(ctx, h.message, h.last); err != nil || c.pace > 0 {
+		return err
 	}
-
-	if bulkLoad := c.pace == 0; bulkLoad {
-		if err := awaitStatus(ctx, compactionIsIdle, c.control); err != nil {
-			return span{}, err
-		}
-	}
-	if err := c.freeze(ctx); err != nil {
-		return span{}, err
-	}
-	return span{c.frozen.oldestSeq - 1, messages.last}, nil
+	return awaitStatus(ctx, compactionIsIdle, c.control)
 }
 
 // copyFrom takes the place of Load. It fills dir with the frozen files of a stopped node, and takes over its addresses,
@@ -223,25 +213,26 @@ func (c *choraleArchive) publish(ctx context.Context, message generator, last ui
 // take many minutes, so the node stops again long before it replaces a file.
 var frozenFlags = []string{"--compact=false", "--compact-rate", "64KiB"}
 
-// freeze kills the node, and makes sure that no later start deletes or merges anything.
+// freeze kills the node, and makes sure that no later start deletes or merges anything. It returns the seq after which
+// the retained messages begin.
 //
 // It removes the retention policy first, because messages would expire after a restart. But without a policy, the
 // planner wants larger runs, and would soon merge the whole week. So the kill follows at once.
-func (c *choraleArchive) freeze(ctx context.Context) error {
+func (c *choraleArchive) freeze(ctx context.Context) (after uint64, err error) {
 	if _, err := admin.New(c.control).SetRetention(ctx, admin.RetentionPolicy{Filter: "**"}); err != nil {
-		return err
+		return 0, err
 	}
 	s, errStatus := statusOf(ctx, c.control)
 	report, errFiles := admin.New(c.control).VerifyFiles(ctx, false)
 	if err := errors.Join(errStatus, errFiles, c.node.Kill()); err != nil {
-		return err
+		return 0, err
 	}
 
 	c.node.Flags = frozenFlags
 	oldestSeq := max(s.OldestSeq, 1)
 	c.frozen = &frozenFiles{oldestSeq, retainedNames(report.Files, oldestSeq), bytesPerMessage(report.Files)}
 	log.Printf("  froze %d files; a merge was running: %t", len(c.frozen.names), s.History.Job != 0)
-	return nil
+	return oldestSeq - 1, nil
 }
 
 // CheckFrozen fails if a merge or retention has changed the history since the end of the stream. Newer files may
@@ -313,31 +304,33 @@ func (c *choraleArchive) Publisher(ctx context.Context) (func(string, []byte) er
 	}, err
 }
 
-// Connect returns a client with a connection of its own.
-func (c *choraleArchive) Connect(ctx context.Context) (recoverer, error) {
-	conn, err := c.dial(ctx)
-	return func(ctx context.Context, check *accounts.Check) error {
-		return readHistory(ctx, conn, check.Filters(), 0, check.Next)
-	}, err
-}
+// Client gives each client a connection of its own.
+func (c *choraleArchive) Client(ctx context.Context, connecting bool) (reader, error) {
+	if !connecting {
+		conn, err := c.dial(ctx)
+		return func(ctx context.Context, q query, receive receiver) error { return readHistory(ctx, conn, q, receive) }, err
+	}
 
-func (c *choraleArchive) Unconnected(ctx context.Context) (recoverer, error) {
 	options, err := c.userOptions(ctx)
-	return func(ctx context.Context, check *accounts.Check) error {
+	return func(ctx context.Context, q query, receive receiver) error {
 		conn, err := client.Dial([]string{c.node.API}, options)
 		if err != nil {
 			return err
 		}
 		defer conn.Close()
-		return readHistory(ctx, conn, check.Filters(), 0, check.Next)
+		return readHistory(ctx, conn, q, receive)
 	}, err
 }
 
-// readHistory passes on the stored messages that match the filters. If after is 0, it begins with the oldest one.
-func readHistory(ctx context.Context, conn *client.Client, filters []string, after uint64, receive receiver) error {
-	history := client.SubscribeOptions{Filters: filters, From: client.First(), Until: client.AtTip()}
-	if after > 0 {
-		history.From = client.AfterSeq(after)
+func (c *choraleArchive) pythonAccess(subtree) pythonAccess {
+	options := map[string]string{"tls_ca": c.caFile(), "token": c.user.Token}
+	return pythonAccess{System: "chorale", Address: c.node.HTTP, Options: options}
+}
+
+func readHistory(ctx context.Context, conn *client.Client, q query, receive receiver) error {
+	history := client.SubscribeOptions{Filters: q.filters, From: client.First(), Until: client.AtTip()}
+	if q.after > 0 {
+		history.From = client.AfterSeq(q.after)
 	}
 	s, err := conn.Subscribe(ctx, history)
 	if err != nil {
