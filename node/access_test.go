@@ -1,4 +1,4 @@
-package node
+package node_test
 
 import (
 	"cmp"
@@ -18,6 +18,8 @@ import (
 	"chorale/internal/certs"
 	"chorale/internal/message"
 	"chorale/internal/must"
+	. "chorale/node"
+	"chorale/node/internal/nodetest"
 	"chorale/node/service/servicetest"
 
 	"google.golang.org/grpc"
@@ -193,14 +195,14 @@ func (v visitor) callHTTP(t *testing.T, request string) (codes.Code, string) {
 
 // securedCluster starts three nodes, and returns all callers by their letter. They call a node that
 // was a follower at first.
-func securedCluster(t *testing.T) (*testCluster, map[rune]visitor) {
+func securedCluster(t *testing.T) (map[string]*nodetest.Node, map[rune]visitor) {
 	d := certs.Dir(t.TempDir())
 	n := tlsNode{ca: must.Get(d.CreateCA(testValidity)), files: d.Files("node")}
 	must.Get(0, d.Save("node", must.Get(n.ca.Node("node", testValidity)), false))
-	w := newTestCluster(t, func(c *Config) { c.TLS, c.Pprof = n.files, true })
-	at := w.nodes["n1"].at
-	if w.log("n1").says("entering leader state") {
-		at = w.nodes["n2"].at
+	w := threeNodes(t, func(c *Config) { c.TLS, c.Pprof = n.files, true })
+	at := w["n1"].At
+	if logOf(w["n1"].Config).says("entering leader state") {
+		at = w["n2"].At
 	}
 	all := map[rune]visitor{
 		'n': newVisitor(t, at, must.Get(n.files.ClientConfig())),
@@ -211,11 +213,11 @@ func securedCluster(t *testing.T) (*testCluster, map[rune]visitor) {
 	tokens := api.NewAdminClient(all['n'].conn)
 	for letter, q := range servicetest.Tokens() {
 		v := cmp.Or(all[letter], all['0'])
-		w.until("a token is created", func() bool {
+		within(t, "a token is created", func() bool {
 			r, err := tokens.CreateToken(t.Context(), q)
 			v.token = r.GetSecret()
 			if err != nil {
-				all['n'].revoke(w, q.Name)
+				all['n'].revoke(t, q.Name)
 			}
 			return err == nil
 		})
@@ -224,13 +226,13 @@ func securedCluster(t *testing.T) (*testCluster, map[rune]visitor) {
 		}
 		all[letter] = v
 	}
-	all['n'].revoke(w, "2")
+	all['n'].revoke(t, "2")
 	return w, all
 }
 
-func (v visitor) revoke(w *testCluster, name string) {
-	w.until("a token is revoked", func() bool {
-		_, err := api.NewAdminClient(v.conn).RevokeToken(w.t.Context(), &api.TokenName{Name: name})
+func (v visitor) revoke(t *testing.T, name string) {
+	within(t, "a token is revoked", func() bool {
+		_, err := api.NewAdminClient(v.conn).RevokeToken(t.Context(), &api.TokenName{Name: name})
 		return status.Code(err) == codes.NotFound
 	})
 }
@@ -283,7 +285,7 @@ func TestWhoMayDoWhat(t *testing.T) {
 		for _, letter := range servicetest.Callers {
 			var got codes.Code
 			var text string
-			w.until(name+" is answered", func() bool { got, text = call(visitors[letter]); return got != codes.Unavailable })
+			within(t, name+" is answered", func() bool { got, text = call(visitors[letter]); return got != codes.Unavailable })
 			seen.WriteString(text)
 			ok := got == codes.PermissionDenied
 			if strings.ContainsRune(allowed, letter) {
@@ -305,7 +307,7 @@ func TestWhoMayDoWhat(t *testing.T) {
 	}
 
 	var stream api.Stream_SubscribeClient
-	w.until("a subscription is open", func() bool {
+	within(t, "a subscription is open", func() bool {
 		stream = must.Get(api.NewStreamClient(visitors['s'].conn).Subscribe(visitors['s'].context(t),
 			&api.SubscribeRequest{Filters: []string{"a/x"}}))
 		_, err := stream.Recv()
@@ -314,21 +316,21 @@ func TestWhoMayDoWhat(t *testing.T) {
 	var feed *http.Response
 	ctx, cancel := context.WithTimeout(t.Context(), patience)
 	defer cancel()
-	w.until("a subscription over HTTP is open", func() bool {
+	within(t, "a subscription over HTTP is open", func() bool {
 		q := must.Get(http.NewRequestWithContext(ctx, "GET", visitors['s'].url+"/v1/messages?filter=a/x", nil))
 		q.Header.Set("Authorization", "Bearer "+visitors['s'].token)
 		feed = must.Get(visitors['s'].web.Do(q))
 		t.Cleanup(func() { feed.Body.Close() })
 		return feed.StatusCode == http.StatusOK
 	})
-	visitors['n'].revoke(w, "s")
-	w.until("the subscription ends", func() bool { _, err := stream.Recv(); return err != nil })
+	visitors['n'].revoke(t, "s")
+	within(t, "the subscription ends", func() bool { _, err := stream.Recv(); return err != nil })
 	if events, err := io.ReadAll(feed.Body); err != nil || !strings.Contains(string(events), `"event":"error"`) {
 		t.Errorf("the subscription over HTTP ended with %v: %s", err, events)
 	}
 
 	var audit string
-	w.until("the audit log is read", func() bool {
+	within(t, "the audit log is read", func() bool {
 		_, audit = visitors['o'].callHTTP(t, "GET /v1/messages?filter=_audit&until=tip")
 		return strings.Contains(audit, `"end"`)
 	})
@@ -341,7 +343,7 @@ func TestWhoMayDoWhat(t *testing.T) {
 		}
 	}
 	for letter, v := range visitors {
-		logged := func(id string) bool { return w.log(id).says(v.token) }
+		logged := func(id string) bool { return logOf(w[id].Config).says(v.token) }
 		if v.token != "" && (strings.Contains(seen.String()+audit, v.token) || slices.ContainsFunc(firstNodes, logged)) {
 			t.Errorf("the secret of %c has leaked", letter)
 		}

@@ -1,4 +1,4 @@
-package node
+package node_test
 
 import (
 	"bytes"
@@ -15,6 +15,7 @@ import (
 	"chorale/internal/disk"
 	"chorale/internal/message"
 	"chorale/internal/must"
+	. "chorale/node"
 	"chorale/node/backup"
 )
 
@@ -28,7 +29,7 @@ func TestBackupUnderLoad(t *testing.T) {
 	var gossip string
 	for i := range 3 {
 		c := single(t, t.TempDir())
-		c.ID, c.SegmentBytes = fmt.Sprintf("n%d", i+1), minSegmentBytes
+		c.ID, c.SegmentBytes = fmt.Sprintf("n%d", i+1), MinSegmentBytes
 		c.ElectionTimeout = 2 * time.Second // elections must be rare, because they excuse a failed backup
 		if i > 0 {
 			c.BootstrapExpect, c.Join = 0, []string{gossip}

@@ -1,4 +1,4 @@
-package node
+package node_test
 
 import (
 	"bytes"
@@ -15,6 +15,7 @@ import (
 
 	"chorale/api"
 	"chorale/membership"
+	. "chorale/node"
 	"chorale/node/replica/datadir"
 )
 
@@ -50,7 +51,7 @@ func TestDevExpect(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
-		if got := (Dev{Nodes: test.nodes, Dir: dir}).expect(); got != test.want {
+		if got := (Dev{Nodes: test.nodes, Dir: dir}).Configs()[0].BootstrapExpect; got != test.want {
 			t.Errorf("%s: %v, want %v", name, got, test.want)
 		}
 	}
@@ -101,15 +102,14 @@ func TestDevMembersChange(t *testing.T) {
 	}
 	during(3, func(a []Addresses, left <-chan string) {
 		admin := api.NewAdminClient(conn(t, a[1].API))
-		(&testCluster{t: t}).until("n2 drains", func() bool { // refused while another node stalls
+		within(t, "n2 drains", func() bool { // refused while another node stalls
 			_, err := admin.Drain(t.Context(), &api.DrainRequest{NodeId: "n2"})
 			return err == nil
 		})
 		wait(left, "n2 <nil>")
 	})
 	during(3, func(a []Addresses, left <-chan string) {
-		w := &testCluster{t: t, nodes: map[string]*testNode{"n1": {admin: api.NewAdminClient(conn(t, a[0].API))}}}
-		if err := w.change("n1", "n3", api.ChangeMemberRequest_REMOVE); err != nil {
+		if err := remove(t, api.NewAdminClient(conn(t, a[0].API)), "n3"); err != nil {
 			t.Error(err)
 		}
 		wait(left, "n3 node n3 was removed")
@@ -151,13 +151,13 @@ func TestDevEndsDuringRemoval(t *testing.T) {
 		Nodes: 3, Port: devPort(t, 3), Dir: t.TempDir(), LogOutput: log, Left: func(string, error) {},
 		Ready: func(a []Addresses) {
 			admin := api.NewAdminClient(conn(t, a[0].API))
-			(&testCluster{t: t}).until("n3 is removed", func() bool { // refused while another node stalls
+			within(t, "n3 is removed", func() bool { // refused while another node stalls
 				_, err := admin.ChangeMember(ctx, &api.ChangeMemberRequest{NodeId: "n3", Change: api.ChangeMemberRequest_REMOVE})
 				return err == nil || ctx.Err() != nil
 			})
 		},
 	})
-	if err != nil || !log.says(log.text) || log.says(stoppedByError) {
+	if err != nil || !log.says(log.text) || log.says(StoppedByError) {
 		t.Errorf("got %v, want a removal and no error, also in the log", err)
 	}
 }
@@ -178,5 +178,5 @@ func (l cancelingLog) Write(line []byte) (int, error) {
 
 // devPort reserves the ports of a dev cluster and returns the first one.
 func devPort(t *testing.T, nodes int) int {
-	return int(netip.MustParseAddrPort(freeAddresses(t, nodes*devPortStride)[0]).Port())
+	return int(netip.MustParseAddrPort(freeAddresses(t, nodes*DevPortStride)[0]).Port())
 }

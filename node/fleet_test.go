@@ -1,4 +1,4 @@
-package node
+package node_test
 
 import (
 	"net/url"
@@ -8,6 +8,7 @@ import (
 	"chorale/api"
 	"chorale/internal/certs"
 	"chorale/internal/must"
+	. "chorale/node"
 
 	"google.golang.org/grpc/codes"
 )
@@ -18,22 +19,25 @@ func TestFleet(t *testing.T) {
 	d := certs.Dir(t.TempDir())
 	n := tlsNode{ca: must.Get(d.CreateCA(testValidity)), files: d.Files("node")}
 	must.Get(0, d.Save("node", must.Get(n.ca.Node("node", testValidity)), false))
-	w := newTestCluster(t, func(c *Config) { c.TLS = n.files })
-	root := newVisitor(t, w.nodes["n1"].at, must.Get(n.files.ClientConfig()))
+	w := threeNodes(t, func(c *Config) { c.TLS = n.files })
+	root := newVisitor(t, w["n1"].At, must.Get(n.files.ClientConfig()))
 	grant := func(name string, rights *api.Rights) {
-		w.until("a token is created", func() bool {
+		within(t, "a token is created", func() bool {
 			q := &api.CreateTokenRequest{Name: name, Certificate: true, Rights: rights}
 			_, err := api.NewAdminClient(root.conn).CreateToken(t.Context(), q)
 			return err == nil || strings.Contains(err.Error(), "already exists")
 		})
 	}
 	device := func(name, node string) visitor {
-		return newVisitor(t, w.nodes[node].at, n.asClient(name))
+		return newVisitor(t, w[node].At, n.asClient(name))
 	}
 	expect := func(v visitor, request string, want codes.Code) (text string) {
 		t.Helper()
 		var got codes.Code
-		w.until(request+" is answered", func() bool { got, text = v.callHTTP(t, request); return got != codes.Unavailable })
+		within(t, request+" is answered", func() bool {
+			got, text = v.callHTTP(t, request)
+			return got != codes.Unavailable
+		})
 		if got != want {
 			t.Errorf("%s: got %v, want %v: %s", request, got, want, text)
 		}
@@ -66,7 +70,7 @@ func TestFleet(t *testing.T) {
 	}
 
 	var stream api.Stream_SubscribeClient
-	w.until("a subscription is open", func() bool {
+	within(t, "a subscription is open", func() bool {
 		q := &api.SubscribeRequest{Filters: []string{"d/s1/open"}}
 		stream = must.Get(api.NewStreamClient(first.conn).Subscribe(t.Context(), q))
 		_, err := stream.Recv()
@@ -78,7 +82,7 @@ func TestFleet(t *testing.T) {
 		}
 	}
 	grant("s1", nil)
-	w.until("the subscription ends", func() bool { _, err := stream.Recv(); return err != nil })
+	within(t, "the subscription ends", func() bool { _, err := stream.Recv(); return err != nil })
 	expect(first, "POST /v1/messages/d/s1/x", codes.PermissionDenied)
 	expect(second, "POST /v1/messages/d/s2/x", codes.OK)
 }

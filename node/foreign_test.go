@@ -1,12 +1,13 @@
-package node
+package node_test
 
 import (
 	"fmt"
-	"strings"
 	"testing"
 	"time"
 
 	"chorale/api"
+	. "chorale/node"
+	"chorale/node/internal/nodetest"
 )
 
 // TestJoinOtherCluster starts a node with data and with a --join that names another cluster. The node must
@@ -28,7 +29,7 @@ func TestJoinOtherCluster(t *testing.T) {
 	wants(t, refused(t, joins), "join", a.Gossip, "this address belongs to node", two.Dir, "node "+one.ID,
 		"To keep the data in the directory, leave out join", "restore from a backup", "chorale recover-quorum")
 	deadline := time.Now().Add(patience)
-	for !one.LogOutput.(*testLog).says("ignoring a node of another cluster") {
+	for !logOf(one).says("ignoring a node of another cluster") {
 		if time.Now().After(deadline) {
 			t.Fatal("the other node has not noticed it")
 		}
@@ -42,12 +43,6 @@ func TestJoinOtherCluster(t *testing.T) {
 	}
 }
 
-func (l *testLog) says(what string) bool {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	return strings.Contains(l.b.String(), what)
-}
-
 // TestJoinOneOfTwoClusters checks that an empty node joins the cluster that its --join names, even if gossip
 // connects it with another one.
 func TestJoinOneOfTwoClusters(t *testing.T) {
@@ -56,13 +51,13 @@ func TestJoinOneOfTwoClusters(t *testing.T) {
 	}
 	t.Parallel()
 	seeds := freeAddresses(t, 2)
-	w := emptyCluster(t)
+	w := map[string]*nodetest.Node{}
 	for i, id := range []string{"e", "f"} {
-		w.add(id, func(c *Config) { c.BootstrapExpect, c.Gossip = 1, seeds[i] })
-		w.awaitReady(id)
+		w[id] = newcomer(t, id, nil, func(c *Config) { c.BootstrapExpect, c.Gossip = 1, seeds[i] })
+		bringUp(w[id])
 	}
 	cluster := func(id string) string {
-		s, err := w.nodes[id].client.GetStatus(t.Context(), &api.GetStatusRequest{})
+		s, err := w[id].Stream().GetStatus(t.Context(), &api.GetStatusRequest{})
 		if err != nil {
 			return err.Error()
 		}
@@ -72,19 +67,16 @@ func TestJoinOneOfTwoClusters(t *testing.T) {
 		t.Fatal("one cluster")
 	}
 	// A member of f's cluster with an address of e in --join connects the gossip of both clusters.
-	w.add("f2", func(c *Config) { c.Join = seeds[1:] })
-	w.awaitReady("f2")
-	if err := w.stop("f2"); err != nil {
-		t.Fatal(err)
-	}
-	w.nodes["f2"].config.Join = []string{seeds[1], seeds[0]}
-	w.start("f2")
-	w.awaitReady("f2")
+	w["f2"] = newcomer(t, "f2", seeds[1:])
+	bringUp(w["f2"])
+	shutDown(t, w["f2"])
+	w["f2"].Config.Join = []string{seeds[1], seeds[0]}
+	bringUp(w["f2"])
 	for i, id := range []string{"e", "f"} {
 		for k := range 3 {
 			name := fmt.Sprintf("%s-%d", id, k)
-			w.add(name, func(c *Config) { c.Join = seeds[i : i+1] })
-			w.awaitReady(name)
+			w[name] = newcomer(t, name, seeds[i:i+1])
+			bringUp(w[name])
 			if got, want := cluster(name), cluster(id); got != want {
 				t.Errorf("%s is of %s, want %s", name, got, want)
 			}
@@ -111,7 +103,7 @@ func TestJoinEachOther(t *testing.T) {
 	a, _ := boot(t, nodes[0])
 	wants(t, refused(t, nodes[1]), "join", "this address belongs to node")
 	for deadline := time.Now().
-		Add(patience); !nodes[0].LogOutput.(*testLog).says("ignoring a node of another cluster"); <-time.After(
+		Add(patience); !logOf(nodes[0]).says("ignoring a node of another cluster"); <-time.After(
 		10 * time.Millisecond) {
 		if time.Now().After(deadline) {
 			t.Fatal("the node that serves has not noticed the other one")
@@ -128,24 +120,19 @@ func TestForeignNodesBeforePeers(t *testing.T) {
 	}
 	t.Parallel()
 	other, _ := boot(t, single(t, t.TempDir()))
-	w := newTestCluster(t)
-	for id := range w.nodes {
-		if err := w.stop(id); err != nil {
-			t.Fatal(err)
-		}
+	w := threeNodes(t)
+	for id := range w {
+		shutDown(t, w[id])
 	}
-	first := w.nodes["n1"]
-	first.config.Join = append([]string{other.Gossip}, w.seeds...)
-	w.start("n1")
-	for deadline := time.Now().Add(patience); !first.config.LogOutput.(*testLog).says(
-		"ignoring a node of another cluster"); <-time.After(10 * time.Millisecond) {
-		if time.Now().After(deadline) {
-			t.Fatal("the node has not noticed the other cluster")
-		}
-	}
-	w.start("n2")
-	w.start("n3")
-	for id := range w.nodes {
-		w.awaitReady(id)
+	first := w["n1"]
+	first.Config.Join = append([]string{other.Gossip}, first.Config.Join...)
+	w["n1"].Start()
+	within(t, "the node notices the other cluster", func() bool {
+		return logOf(first.Config).says("ignoring a node of another cluster")
+	})
+	w["n2"].Start()
+	w["n3"].Start()
+	for id := range w {
+		nodetest.AwaitReady(w[id])
 	}
 }

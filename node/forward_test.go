@@ -1,4 +1,4 @@
-package node
+package node_test
 
 import (
 	"testing"
@@ -13,24 +13,24 @@ import (
 // leader's errors. A change that a client repeats at another node must succeed again.
 func TestAnyNodeAnswers(t *testing.T) {
 	t.Parallel()
-	w := newTestCluster(t)
+	w := threeNodes(t)
 	ctx := t.Context()
 	subtree := &api.SetRetentionRequest{Policy: &api.RetentionPolicy{Filter: "a/b/**", MaxBytes: 1 << 30}}
 	whole := &api.SetRetentionRequest{Policy: &api.RetentionPolicy{Filter: "**"}}
-	for id, n := range w.nodes {
+	for id, n := range w {
 		for name, call := range map[string]func() error{
-			"SetRetention of a subtree": func() error { _, err := n.admin.SetRetention(ctx, subtree); return err },
-			"SetRetention of **":        func() error { _, err := n.admin.SetRetention(ctx, whole); return err },
+			"SetRetention of a subtree": func() error { _, err := n.Admin().SetRetention(ctx, subtree); return err },
+			"SetRetention of **":        func() error { _, err := n.Admin().SetRetention(ctx, whole); return err },
 			"PreviewRetention": func() error {
-				_, err := n.admin.PreviewRetention(ctx, &api.PreviewRetentionRequest{Policy: subtree.Policy})
+				_, err := n.Admin().PreviewRetention(ctx, &api.PreviewRetentionRequest{Policy: subtree.Policy})
 				return err
 			},
 			"ChangeSettings": func() error {
-				_, err := n.admin.ChangeSettings(ctx, &api.ChangeSettingsRequest{PayloadLimit: 1 << 20})
+				_, err := n.Admin().ChangeSettings(ctx, &api.ChangeSettingsRequest{PayloadLimit: 1 << 20})
 				return err
 			},
 			"GetProducer": func() error {
-				_, err := n.client.GetProducer(ctx, &api.GetProducerRequest{ProducerId: make([]byte, 16)})
+				_, err := n.Stream().GetProducer(ctx, &api.GetProducerRequest{ProducerId: make([]byte, 16)})
 				return err
 			},
 		} {
@@ -39,12 +39,12 @@ func TestAnyNodeAnswers(t *testing.T) {
 			}
 		}
 		var r *api.GetRetentionResponse
-		err := settled(func() (err error) { r, err = n.admin.GetRetention(ctx, &api.GetRetentionRequest{}); return err })
+		err := settled(func() (err error) { r, err = n.Admin().GetRetention(ctx, &api.GetRetentionRequest{}); return err })
 		if err != nil || len(r.Policies) != 1 {
 			t.Errorf("GetRetention at %s: %v, %v; want the one policy", id, r, err)
 		}
 		err = settled(func() error {
-			_, err := n.admin.ChangeMember(ctx,
+			_, err := n.Admin().ChangeMember(ctx,
 				&api.ChangeMemberRequest{Change: api.ChangeMemberRequest_REMOVE, NodeId: "nobody"})
 			return err
 		})

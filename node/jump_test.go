@@ -1,4 +1,4 @@
-package node
+package node_test
 
 import (
 	"context"
@@ -19,6 +19,7 @@ import (
 	"chorale/internal/must"
 	"chorale/internal/topic"
 	"chorale/internal/wait"
+	. "chorale/node"
 	"chorale/raftfsm"
 	"chorale/segments/format"
 )
@@ -34,7 +35,7 @@ type lineage struct {
 
 func newLineage(t *testing.T) *lineage {
 	l := &lineage{t: t, config: single(t, t.TempDir())}
-	l.config.SegmentBytes, l.config.FanOut = minSegmentBytes, 2
+	l.config.SegmentBytes, l.config.FanOut = MinSegmentBytes, 2
 	l.start()
 	return l
 }
@@ -319,7 +320,7 @@ func (m *jumpModel) eraseAndExpire() {
 	m.expect("after the erasure", m.read("t/1/**", client.First(), end), m.between("t/1/**", 0, end))
 
 	m.restore(m.backUp())
-	first := must.Get(m.publish(client.Message{Topic: "t/1/1", Payload: make([]byte, minSegmentBytes)}))
+	first := must.Get(m.publish(client.Message{Topic: "t/1/1", Payload: make([]byte, MinSegmentBytes)}))
 	must.Get(m.publish(client.Message{Topic: "t/1/2"}))
 	must.Get(admin.New(m.Client).SetRetention(ctx, admin.RetentionPolicy{Filter: "**", MaxBytes: 1}))
 	m.until("the jumps have expired", func() bool { return m.status().OldestSeq == first })

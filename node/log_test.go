@@ -1,6 +1,7 @@
 package node
 
 import (
+	"bytes"
 	"errors"
 	"strings"
 	"testing"
@@ -40,10 +41,10 @@ func TestRoutineLines(t *testing.T) {
 		},
 	} {
 		said := func(level string, hush func() bool) bool {
-			log := &testLog{t: t}
+			log := new(bytes.Buffer)
 			config := Config{ID: "n", LogLevel: level, LogOutput: log, hush: hush}
 			config.logger(newLogFilter()).Named("raft").Warn(c.msg, c.args...)
-			return log.says(strings.TrimSpace(c.msg))
+			return strings.Contains(log.String(), strings.TrimSpace(c.msg))
 		}
 		if got := said("warn", nil); got == c.left {
 			t.Errorf("%s %v: logged is %v", c.msg, c.args, got)
@@ -55,17 +56,17 @@ func TestRoutineLines(t *testing.T) {
 			t.Errorf("%s %v: logged despite hush", c.msg, c.args)
 		}
 	}
-	log := &testLog{t: t}
+	log := new(bytes.Buffer)
 	c := Config{ID: "n", LogLevel: "warn", LogOutput: log, hush: func() bool { return true }}
 	c.logger(newLogFilter()).Error(stoppedByError, "error", "the disk is full")
-	if !log.says("the disk is full") {
+	if !strings.Contains(log.String(), "the disk is full") {
 		t.Error("why a node ended is not logged")
 	}
 }
 
 // TestReload checks that a new log level applies to all parts of a node, and that an invalid one is ignored.
 func TestReload(t *testing.T) {
-	log, level := &testLog{t: t}, "debug"
+	log, level := new(bytes.Buffer), "debug"
 	c := Config{ID: "n", LogLevel: "info", LogOutput: log, Reread: func() (string, error) { return level, nil }}
 	p := &process{config: c, log: c.logger(newLogFilter())}
 	part := p.log.Named("part")
@@ -75,27 +76,8 @@ func TestReload(t *testing.T) {
 	level = "loud"
 	p.reload()
 	part.Debug("still")
-	if log.says("before") || !log.says("after") || !log.says("still") || !log.says("nothing changes") {
-		t.Error(log.b.String())
-	}
-}
-
-// TestQuietStartAndStop checks that normal starts and stops log no warnings. It fails if a new version of Raft or
-// memberlist changes the text of its routine lines.
-func TestQuietStartAndStop(t *testing.T) {
-	t.Parallel()
-	c := single(t, t.TempDir())
-	c.LogLevel = "warn"
-	for range 2 {
-		_, stop := boot(t, c)
-		if err := stop(); err != nil {
-			t.Fatal(err)
-		}
-	}
-	log := c.LogOutput.(*testLog)
-	log.mu.Lock()
-	defer log.mu.Unlock()
-	if log.b.Len() > 0 {
-		t.Errorf("the log has\n%s", log.b.String())
+	says := func(text string) bool { return strings.Contains(log.String(), text) }
+	if says("before") || !says("after") || !says("still") || !says("nothing changes") {
+		t.Error(log.String())
 	}
 }

@@ -1,7 +1,10 @@
 package node
 
 import (
+	"bytes"
 	"errors"
+	"fmt"
+	"io"
 	"net"
 	"strings"
 	"syscall"
@@ -16,7 +19,7 @@ import (
 // TestDeadNode logs what Raft and memberlist report about a dead node. The output must have one line that it doesn't
 // answer, and one that it is back.
 func TestDeadNode(t *testing.T) {
-	log := &testLog{t: t}
+	log := new(bytes.Buffer)
 	o := newLogFilter()
 	c := Config{ID: "a", LogLevel: "info", LogOutput: log}
 	logger := c.logger(o)
@@ -40,10 +43,8 @@ func TestDeadNode(t *testing.T) {
 	}
 	lines := func(want ...string) {
 		t.Helper()
-		log.mu.Lock()
-		defer log.mu.Unlock()
-		got := strings.Split(strings.TrimSpace(log.b.String()), "\n")
-		log.b.Reset()
+		got := strings.Split(strings.TrimSpace(log.String()), "\n")
+		log.Reset()
 		if len(want) == 0 && len(got) == 1 && got[0] == "" {
 			return
 		}
@@ -102,5 +103,18 @@ func TestFailedCalls(t *testing.T) {
 		if logged != c.want {
 			t.Errorf("%+v: logged %d times", c, logged)
 		}
+	}
+}
+
+func TestForgedGossipCannotFloodTheLog(t *testing.T) {
+	f, now := newLogFilter(), time.Now()
+	for i := range 2 * gossipBurst {
+		line := fmt.Sprintf(`memberlist: discarding packet with unacceptable label "%d"`, i)
+		if got := f.excludes(line, nil, now); got != (i >= gossipBurst) {
+			t.Fatalf("line %d is excluded: %v", i, got)
+		}
+	}
+	if f.excludes("write", []any{"error", io.EOF}, now) || f.excludes("memberlist: later", nil, now.Add(2*gossipEvery)) {
+		t.Error("the flood hides other lines")
 	}
 }

@@ -1,4 +1,4 @@
-package node
+package node_test
 
 import (
 	"context"
@@ -9,9 +9,11 @@ import (
 	"chorale/api"
 	"chorale/internal/must"
 	"chorale/membership"
+	. "chorale/node"
+	"chorale/node/internal/nodetest"
 )
 
-// resolvesTo returns a Config.lookup with a fixed answer.
+// resolvesTo returns a resolver with a fixed answer.
 func resolvesTo(ip string) func(context.Context, string) ([]string, error) {
 	return func(context.Context, string) ([]string, error) { return []string{ip}, nil }
 }
@@ -22,23 +24,24 @@ func TestWithoutDNS(t *testing.T) {
 		t.Skip("starts several nodes, and waits for an election")
 	}
 	t.Parallel()
-	w := newTestCluster(t, func(c *Config) {
-		c.Advertise, c.lookup = c.ID+"..invalid", resolvesTo("127.0.0.1") // the resolver asks no server for such a name
+	w := threeNodes(t, func(c *Config) {
+		c.Advertise = c.ID + "..invalid" // the resolver asks no server for such a name
+		c.SetLookup(resolvesTo("127.0.0.1"))
 	})
-	if err := errors.Join(w.stop("n1"), w.stop("n2"), w.stop("n3")); err != nil {
+	if err := errors.Join(w["n1"].Stop(), w["n2"].Stop(), w["n3"].Stop()); err != nil {
 		t.Fatal(err)
 	}
-	w.nodes["n1"].config.lookup = nil
-	w.nodes["n2"].config.lookup = func(ctx context.Context, _ string) ([]string, error) {
+	w["n1"].Config.SetLookup(nil)
+	w["n2"].Config.SetLookup(func(ctx context.Context, _ string) ([]string, error) {
 		<-ctx.Done()
 		return nil, ctx.Err()
-	}
-	w.start("n1")
-	w.start("n2")
+	})
+	w["n1"].Start()
+	w["n2"].Start()
 	for _, id := range []string{"n1", "n2"} {
-		w.awaitReady(id)
+		nodetest.AwaitReady(w[id])
 		if err := settled(func() error { // one of them forwards this call
-			_, err := w.nodes[id].admin.GetRetention(t.Context(), &api.GetRetentionRequest{})
+			_, err := w[id].Admin().GetRetention(t.Context(), &api.GetRetentionRequest{})
 			return err
 		}); err != nil {
 			t.Errorf("%s: %v", id, err)
@@ -50,7 +53,7 @@ func TestWithoutDNS(t *testing.T) {
 func TestOutdatedOwnName(t *testing.T) {
 	t.Parallel()
 	const elsewhere = "192.0.2.7"
-	if isLocal(elsewhere) {
+	if IsLocal(elsewhere) {
 		t.Skip("this system lets a process bind any address")
 	}
 	for name, x := range map[string]struct {
@@ -69,7 +72,8 @@ func TestOutdatedOwnName(t *testing.T) {
 			if err := stop(); err != nil {
 				t.Fatal(err)
 			}
-			c.Advertise, c.lookup = "n1..invalid", x.lookup
+			c.Advertise = "n1..invalid"
+			c.SetLookup(x.lookup)
 			edit(t, c.Dir, func(id *membership.Identity) {
 				id.Host = membership.Host{Name: c.Advertise, IP: elsewhere, Local: x.wasLocal}
 			})
@@ -83,7 +87,7 @@ func TestOutdatedOwnName(t *testing.T) {
 func TestLateInterface(t *testing.T) {
 	t.Parallel()
 	const before, late = "192.0.2.7", "127.0.0.2"
-	if isLocal(before) || !isLocal(late) {
+	if IsLocal(before) || !IsLocal(late) {
 		t.Skip("this system has other local addresses")
 	}
 	c := single(t, t.TempDir())
@@ -93,12 +97,12 @@ func TestLateInterface(t *testing.T) {
 	edit(t, c.Dir, func(id *membership.Identity) { id.Host = membership.Host{Name: c.Advertise, IP: before, Local: true} })
 	var up atomic.Bool
 	c.Listening = func() { up.Store(true) }
-	c.lookup = func(context.Context, string) ([]string, error) {
+	c.SetLookup(func(context.Context, string) ([]string, error) {
 		if !up.Load() {
 			return nil, errors.New("network is unreachable")
 		}
 		return []string{late}, nil
-	}
+	})
 	wants(t, refused(t, c), "but it is at "+late)
 	at, _ := boot(t, c)
 	wants(t, at.Gossip, late)

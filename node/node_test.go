@@ -1,19 +1,18 @@
-package node
+package node_test
 
 import (
-	"bytes"
 	"context"
 	"crypto/rand"
 	"errors"
 	"fmt"
 	"io"
 	"strings"
-	"sync"
 	"testing"
 	"time"
 
 	"chorale/api"
 	"chorale/internal/message"
+	. "chorale/node"
 
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
@@ -21,27 +20,6 @@ import (
 	"google.golang.org/grpc/mem"
 	"google.golang.org/grpc/status"
 )
-
-// testLog collects the log of the nodes. It is printed if the test fails.
-type testLog struct {
-	t  testing.TB
-	mu sync.Mutex
-	b  bytes.Buffer
-}
-
-func (l *testLog) Write(b []byte) (int, error) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	return l.b.Write(b)
-}
-
-func (l *testLog) dumpIfFailed() {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	if l.t.Failed() {
-		l.t.Log(l.b.String())
-	}
-}
 
 func dial(t *testing.T, address string) api.StreamClient {
 	t.Helper()

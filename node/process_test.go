@@ -1,4 +1,4 @@
-package node
+package node_test
 
 import (
 	"cmp"
@@ -17,7 +17,10 @@ import (
 	"time"
 
 	"chorale/api"
+	"chorale/internal/must"
 	"chorale/membership"
+	. "chorale/node"
+	"chorale/node/internal/nodetest"
 	"chorale/node/replica/datadir"
 	"chorale/raftfsm"
 
@@ -25,6 +28,7 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/credentials/insecure"
+	"google.golang.org/grpc/health/grpc_health_v1"
 	"google.golang.org/grpc/status"
 )
 
@@ -40,57 +44,6 @@ func TestMain(m *testing.M) {
 
 // patience is long enough for a busy machine.
 const patience = time.Minute
-
-// single configures a single-node cluster on free ports.
-func single(t testing.TB, dir string) Config {
-	c := DefaultConfig()
-	c.ID = "solo"
-	c.Dir = dir
-	c.BootstrapExpect = 1
-	c.LogLevel = "debug"
-	free := "127.0.0.1:0"
-	c.API = free
-	c.HTTP = free
-	c.Raft = free
-	c.Gossip = free
-	log := &testLog{t: t}
-	c.LogOutput = log
-	t.Cleanup(log.dumpIfFailed)
-	return c
-}
-
-// boot starts a node and waits until it is ready. The node stops with the test, or when stop is called.
-func boot(t testing.TB, c Config) (a Addresses, stop func() error) {
-	t.Helper()
-	ctx, cancel := context.WithCancel(context.Background())
-	ready, ended := make(chan Addresses, 1), make(chan error, 1)
-	c.Serving = func(a Addresses) { ready <- a }
-	go func() { ended <- Run(ctx, c) }()
-	stopped := false
-	stop = func() error {
-		if stopped {
-			return nil
-		}
-		stopped = true
-		cancel()
-		return <-ended
-	}
-	t.Cleanup(func() {
-		if err := stop(); err != nil {
-			t.Error(err)
-		}
-	})
-	select {
-	case a = <-ready:
-	case err := <-ended:
-		stopped = true
-		cancel()
-		t.Fatalf("the node ended: %v", err)
-	case <-time.After(patience):
-		t.Fatal("the node is not ready")
-	}
-	return a, stop
-}
 
 // refused runs a node that must end by itself, and returns its error.
 func refused(t *testing.T, c Config) string {
@@ -193,8 +146,8 @@ func TestForeignFiles(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	if n := strings.Count(log.b.String(), "[WARN]"); n != 2 || strings.Count(log.b.String(), "notes.bak") != 2*5 {
-		t.Errorf("%d warnings in two starts:\n%s", n, log.b.String())
+	if n := strings.Count(log.String(), "[WARN]"); n != 2 || strings.Count(log.String(), "notes.bak") != 2*5 {
+		t.Errorf("%d warnings in two starts:\n%s", n, log.String())
 	}
 }
 
@@ -336,36 +289,36 @@ func TestLostDirectory(t *testing.T) {
 		t.Skip("slow: use make test-all")
 	}
 	t.Parallel()
-	w, _ := newMachines(t)
-	publish(t, w.nodes["n1"].client, "a", "x")
+	w := threeNodes(t)
+	publish(t, w["n1"].Stream(), "a", "x")
 	restartOn := func(id, dir string) {
-		w.stopped(id)
-		w.nodes[id].config.Dir = dir
-		w.start(id)
+		shutDown(t, w[id])
+		w[id].Config.Dir = dir
+		w[id].Start()
 	}
 	restartOn("n1", t.TempDir())
-	w.awaitReady("n1")
-	w.untilRole("n3", "n1", api.Member_VOTER)
-	if got := recoverAll(t, w.nodes["n1"].client); len(got) != 1 {
+	nodetest.AwaitReady(w["n1"])
+	awaitRole(t, w["n3"], "n1", api.Member_VOTER)
+	if got := recoverAll(t, w["n1"].Stream()); len(got) != 1 {
 		t.Errorf("the node that is back delivers %q", got)
 	}
 	if testing.Short() {
 		return
 	}
 
-	late := w.nodes["n2"].config.Dir
-	w.stopped("n1", "n2")
+	late := w["n2"].Config.Dir
+	shutDown(t, w["n1"], w["n2"])
 	restartOn("n1", t.TempDir())
 	restartOn("n2", t.TempDir())
-	w.until("the survivor names the cause and the remedy", func() bool {
-		st, _ := w.nodes["n3"].client.GetStatus(t.Context(), &api.GetStatusRequest{})
+	within(t, "the survivor names the cause and the remedy", func() bool {
+		st, _ := w["n3"].Stream().GetStatus(t.Context(), &api.GetStatusRequest{})
 		return slices.ContainsFunc(st.GetProblems(), func(p *api.Problem) bool {
 			return p.Kind == "empty_voter" && strings.Contains(p.Text, "no majority")
 		})
 	})
 	restartOn("n2", late)
-	w.awaitReady("n1")
-	if got := recoverAll(t, w.nodes["n1"].client); len(got) != 1 {
+	nodetest.AwaitReady(w["n1"])
+	if got := recoverAll(t, w["n1"].Stream()); len(got) != 1 {
 		t.Errorf("after the disk came back, the cluster has %q", got)
 	}
 }
@@ -376,11 +329,13 @@ func TestConcurrentInit(t *testing.T) {
 		t.Skip("starts several nodes, and waits for an election")
 	}
 	t.Parallel()
-	w := emptyCluster(t)
-	w.seeds = freeAddresses(t, 3)
+	var nodes []*nodetest.Node
+	seeds := freeAddresses(t, 3)
 	results := make(chan error, 2)
 	for i, address := range freeAddresses(t, 3) {
-		w.add(firstNodes[i], func(c *Config) { c.API, c.Gossip = address, w.seeds[i] })
+		n := newcomer(t, firstNodes[i], seeds, func(c *Config) { c.API, c.Gossip = address, seeds[i] })
+		n.Start()
+		nodes = append(nodes, n)
 		if i == 0 {
 			continue // so the successful call must have been forwarded
 		}
@@ -399,9 +354,7 @@ func TestConcurrentInit(t *testing.T) {
 	if a, b := <-results, <-results; a != nil && b != nil || api.Reason(cmp.Or(a, b)) != "CLUSTER_EXISTS" {
 		t.Fatalf("want one success and one refusal, got %v and %v", a, b)
 	}
-	for _, id := range firstNodes {
-		w.awaitReady(id)
-	}
+	nodetest.AwaitReady(nodes...)
 }
 
 // TestGarbage sends garbage to every port, and invalid requests. The node must keep working and return the right
@@ -512,7 +465,37 @@ func TestValidate(t *testing.T) {
 	if err := c.Validate(); err != nil {
 		t.Error(err)
 	}
-	if got := c.advertised(&net.TCPAddr{IP: net.IPv4zero, Port: 7070}); got != "node.example.org:7070" {
+	if got := c.Advertised(&net.TCPAddr{IP: net.IPv4zero, Port: 7070}); got != "node.example.org:7070" {
 		t.Errorf("advertised %s", got)
+	}
+}
+
+// TestStopDespiteClients checks that silent connections, unfinished handshakes and open calls don't block the shutdown.
+func TestStopDespiteClients(t *testing.T) {
+	t.Parallel()
+	c := single(t, t.TempDir())
+	c.ShutdownTimeout = patience
+	a, stop := boot(t, c)
+	publish(t, dial(t, a.API), "a", "x")
+	for _, address := range []string{a.API, a.HTTP, a.Raft, a.Gossip} {
+		for _, says := range []string{"", "P", "PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n", "GET /metrics HTTP/1.1\r\n"} {
+			conn, err := net.Dial("tcp", address)
+			if err != nil {
+				t.Fatal(err)
+			}
+			defer conn.Close()
+			if _, err := conn.Write([]byte(says)); err != nil {
+				t.Fatal(err)
+			}
+		}
+	}
+
+	// No timeout ends this call, so the node reaches its ShutdownTimeout unless it closes the connections itself.
+	health := grpc_health_v1.NewHealthClient(conn(t, a.API))
+	watch := must.Get(health.Watch(t.Context(), &grpc_health_v1.HealthCheckRequest{}))
+	must.Get(watch.Recv())
+
+	if err := stop(); err != nil {
+		t.Error(err)
 	}
 }

@@ -1,4 +1,4 @@
-package node
+package node_test
 
 import (
 	"context"
@@ -14,6 +14,7 @@ import (
 	"chorale/client/admin"
 	"chorale/internal/certs"
 	"chorale/internal/must"
+	. "chorale/node"
 
 	"google.golang.org/grpc/codes"
 )
@@ -35,13 +36,13 @@ func newPublisherRig(t *testing.T) *publisherRig {
 	d := certs.Dir(t.TempDir())
 	r := &publisherRig{T: t, tlsNode: tlsNode{ca: must.Get(d.CreateCA(testValidity)), files: d.Files("node")}}
 	must.Get(0, d.Save("node", must.Get(r.ca.Node("node", testValidity)), false))
-	w := newTestCluster(t, func(c *Config) { c.TLS = r.files })
-	w.until("a follower is ready", func() bool {
+	w := threeNodes(t, func(c *Config) { c.TLS = r.files })
+	within(t, "a follower is ready", func() bool {
 		for _, id := range firstNodes {
-			v := newVisitor(t, w.nodes[id].at, must.Get(r.files.ClientConfig()))
+			v := newVisitor(t, w[id].At, must.Get(r.files.ClientConfig()))
 			s, err := api.NewStreamClient(v.conn).GetStatus(t.Context(), &api.GetStatusRequest{})
 			if err == nil && s.NotReady == "" && s.LeaderId != "" && s.LeaderId != id {
-				r.follower, r.admin = w.nodes[id].at, api.NewAdminClient(v.conn)
+				r.follower, r.admin = w[id].At, api.NewAdminClient(v.conn)
 				return true
 			}
 		}

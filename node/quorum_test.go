@@ -1,4 +1,4 @@
-package node
+package node_test
 
 import (
 	"errors"
@@ -14,6 +14,8 @@ import (
 	"chorale/api"
 	"chorale/internal/must"
 	"chorale/membership"
+	. "chorale/node"
+	"chorale/node/internal/nodetest"
 	"chorale/node/replica/datadir"
 
 	"google.golang.org/grpc/codes"
@@ -46,53 +48,47 @@ func TestLostNodesReturn(t *testing.T) {
 		t.Skip("slow: use make test-all")
 	}
 	t.Parallel()
-	w := newTestCluster(t)
-	publish(t, w.nodes["n1"].client, "a", "x")
+	w := threeNodes(t)
+	publish(t, w["n1"].Stream(), "a", "x")
 	for _, id := range []string{"n1", "n2", "n3"} {
-		w.until(id+" has it", func() bool { return len(recoverAll(t, w.nodes[id].client)) == 1 })
+		within(t, id+" has it", func() bool { return len(recoverAll(t, w[id].Stream())) == 1 })
 	}
 	for _, id := range []string{"n1", "n3"} {
-		if err := w.stop(id); err != nil {
-			t.Fatal(err)
-		}
+		shutDown(t, w[id])
 	}
-	recoverNode(t, w.nodes["n1"].config.Dir)
-	w.start("n1") // n2 still runs
-	w.awaitReady("n1")
-	publish(t, w.nodes["n1"].client, "a", "recovered")
+	recoverNode(t, w["n1"].Config.Dir)
+	w["n1"].Start() // n2 still runs
+	nodetest.AwaitReady(w["n1"])
+	publish(t, w["n1"].Stream(), "a", "recovered")
 	says := func(id, what string) {
-		w.until(id+" says "+what, func() bool { return w.nodes[id].config.LogOutput.(*testLog).says(what) })
+		within(t, id+" says "+what, func() bool { return logOf(w[id].Config).says(what) })
 	}
 	says("n1", "ignoring a node of the cluster from which this one was recovered")
 	says("n2", "ignoring a node of another cluster")
 
-	w.nodes["n3"].config.Join = w.seeds[1:2]
-	w.start("n3")
-	w.awaitReady("n3")
-	publish(t, w.nodes["n3"].client, "a", "back")
-	publish(t, w.nodes["n1"].client, "a", "recovered too")
+	w["n3"].Config.Join = []string{w["n2"].At.Gossip}
+	bringUp(w["n3"])
+	publish(t, w["n3"].Stream(), "a", "back")
+	publish(t, w["n1"].Stream(), "a", "recovered too")
 	for id, want := range map[string]string{"n1": "x recovered recovered too", "n2": "x back", "n3": "x back"} {
-		w.until(id+" has "+want, func() bool { return strings.Join(recoverAll(t, w.nodes[id].client), " ") == want })
+		within(t, id+" has "+want, func() bool { return strings.Join(recoverAll(t, w[id].Stream()), " ") == want })
 	}
-	if m := w.member("n1", "n2"); m.GetRole() != api.Member_NONE || m.GetDesiredRole() != api.Member_NONE {
+	if m := member(t, w["n1"], "n2"); m.GetRole() != api.Member_NONE || m.GetDesiredRole() != api.Member_NONE {
 		t.Errorf("the recovered node says of n2 %v", m)
 	}
 
 	for _, id := range []string{"n2", "n3"} {
-		if err := w.stop(id); err != nil {
-			t.Fatal(err)
-		}
-		c := &w.nodes[id].config
+		shutDown(t, w[id])
+		c := &w[id].Config
 		if err := os.RemoveAll(c.Dir); err != nil {
 			t.Fatal(err)
 		}
-		c.BootstrapExpect, c.Join = 0, w.seeds[:1]
+		c.BootstrapExpect, c.Join = 0, []string{w["n1"].At.Gossip}
 	}
 	for _, id := range []string{"n2", "n3"} {
-		w.start(id)
-		w.awaitReady(id)
-		w.untilRole("n1", id, api.Member_VOTER)
-		if got := strings.Join(recoverAll(t, w.nodes[id].client), " "); got != "x recovered recovered too" {
+		bringUp(w[id])
+		awaitRole(t, w["n1"], id, api.Member_VOTER)
+		if got := strings.Join(recoverAll(t, w[id].Stream()), " "); got != "x recovered recovered too" {
 			t.Errorf("%s delivers %q", id, got)
 		}
 	}
@@ -102,32 +98,29 @@ func TestLostNodesReturn(t *testing.T) {
 // belong to lost messages.
 func TestRecoverReplica(t *testing.T) {
 	t.Parallel()
-	w := newTestCluster(t)
-	w.add("replica", func(c *Config) { c.NonVoter = true })
-	w.awaitReady("replica")
-	w.untilRole("n1", "replica", api.Member_NON_VOTER)
-	publish(t, w.nodes["replica"].client, "a", "x")
-	w.until("the replica has it", func() bool { return len(recoverAll(t, w.nodes["replica"].client)) == 1 })
-	before, err := w.nodes["replica"].client.GetStatus(t.Context(), &api.GetStatusRequest{})
+	w := threeNodes(t)
+	w["replica"] = newcomer(t, "replica", w["n1"].Config.Join, func(c *Config) { c.NonVoter = true })
+	bringUp(w["replica"])
+	awaitRole(t, w["n1"], "replica", api.Member_NON_VOTER)
+	publish(t, w["replica"].Stream(), "a", "x")
+	within(t, "the replica has it", func() bool { return len(recoverAll(t, w["replica"].Stream())) == 1 })
+	before, err := w["replica"].Stream().GetStatus(t.Context(), &api.GetStatusRequest{})
 	if err != nil {
 		t.Fatal(err)
 	}
-	for id := range w.nodes {
-		if err := w.stop(id); err != nil {
-			t.Fatal(err)
-		}
+	for id := range w {
+		shutDown(t, w[id])
 	}
-	recoverNode(t, w.nodes["replica"].config.Dir)
-	w.start("replica")
-	w.awaitReady("replica")
-	publish(t, w.nodes["replica"].client, "a", "y")
-	if got := strings.Join(recoverAll(t, w.nodes["replica"].client), " "); got != "x y" {
+	recoverNode(t, w["replica"].Config.Dir)
+	bringUp(w["replica"])
+	publish(t, w["replica"].Stream(), "a", "y")
+	if got := strings.Join(recoverAll(t, w["replica"].Stream()), " "); got != "x y" {
 		t.Errorf("it delivers %q", got)
 	}
-	if s := must.Get(w.nodes["replica"].client.GetStatus(t.Context(), &api.GetStatusRequest{})); s.LastSeq < 1<<40 {
+	if s := must.Get(w["replica"].Stream().GetStatus(t.Context(), &api.GetStatusRequest{})); s.LastSeq < 1<<40 {
 		t.Errorf("the new message has seq %d, which a lost one may have had", s.LastSeq)
 	}
-	stream, err := w.nodes["replica"].client.Subscribe(t.Context(), &api.SubscribeRequest{
+	stream, err := w["replica"].Stream().Subscribe(t.Context(), &api.SubscribeRequest{
 		Filters: []string{"**"}, ClusterId: before.ClusterId, Start: &api.SubscribeRequest_AfterSeq{AfterSeq: 1},
 	})
 	if err == nil {
@@ -136,7 +129,7 @@ func TestRecoverReplica(t *testing.T) {
 	if status.Code(err) != codes.FailedPrecondition || !strings.Contains(err.Error(), "another cluster") {
 		t.Errorf("a position of before: %v", err)
 	}
-	if m := w.member("replica", "replica"); m.Role != api.Member_VOTER || m.DesiredRole != api.Member_VOTER {
+	if m := member(t, w["replica"], "replica"); m.Role != api.Member_VOTER || m.DesiredRole != api.Member_VOTER {
 		t.Errorf("it is %v", m)
 	}
 }

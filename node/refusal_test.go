@@ -1,4 +1,4 @@
-package node
+package node_test
 
 import (
 	"bytes"
@@ -15,6 +15,8 @@ import (
 	"chorale/internal/certs"
 	"chorale/internal/must"
 	"chorale/membership"
+	. "chorale/node"
+	"chorale/node/internal/nodetest"
 	"chorale/node/replica/datadir"
 )
 
@@ -59,9 +61,8 @@ func TestStaysUp(t *testing.T) {
 		f.Close()
 		before := hashFiles(c.Dir)
 
-		w := emptyCluster(t)
-		w.nodes[c.ID] = &testNode{config: c}
-		w.start(c.ID)
+		refusing := nodetest.New(t, c)
+		refusing.Start()
 		var s *api.GetStatusResponse
 		within(t, "the node refuses: "+row.want, func() bool {
 			caller := must.Get(client.Dial([]string{c.API}, client.Options{TLS: unauthenticated, Nodes: client.GivenOnly}))
@@ -83,7 +84,7 @@ func TestStaysUp(t *testing.T) {
 		r := must.Get(datadir.BeginReset(c.Dir))
 		must.Get(r.MoveAside())
 		must.Get(0, r.Close())
-		w.stopped(c.ID)
+		shutDown(t, refusing)
 	}
 	boot(t, c)
 }
@@ -98,47 +99,39 @@ func TestOtherHistory(t *testing.T) {
 	for name, messages := range map[string]int{"shorter": 1, "longer": 30, "snapshot": 400} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			w := emptyCluster(t)
-			w.seeds = freeAddresses(t, 1)
-			w.add("n1", func(c *Config) {
-				c.BootstrapExpect, c.Join = 1, nil
-				c.Gossip, c.SnapshotBytes = w.seeds[0], 1<<20
-			})
-			w.awaitReady("n1")
-			w.add("n2", func(c *Config) { c.NonVoter = true })
-			w.awaitReady("n2")
-			w.stopped("n1")
-			w.copyOf("n1", "old")
-			w.start("n1")
-			w.awaitReady("n1")
+			seeds := freeAddresses(t, 1)
+			n1 := newcomer(t, "n1", nil, func(c *Config) { c.BootstrapExpect, c.Gossip, c.SnapshotBytes = 1, seeds[0], 1<<20 })
+			bringUp(n1)
+			n2 := newcomer(t, "n2", seeds, func(c *Config) { c.NonVoter = true })
+			bringUp(n2)
+			shutDown(t, n1)
+			old := copyOf(t, n1)
+			bringUp(n1)
 			for range 10 {
-				publish(t, w.nodes["n1"].client, "a", "lost")
+				publish(t, n1.Stream(), "a", "lost")
 			}
-			w.until("n2 has them", func() bool { return len(recoverAll(t, w.nodes["n2"].client)) == 10 })
-			w.stopped("n2", "n1")
+			within(t, "n2 has them", func() bool { return len(recoverAll(t, n2.Stream())) == 10 })
+			shutDown(t, n2, n1)
 
-			n1 := w.nodes["n1"]
-			n1.config.Dir = w.nodes["old"].config.Dir
-			w.start("n1")
-			w.awaitReady("n1")
+			n1.Config.Dir = old.Config.Dir
+			bringUp(n1)
 			for range messages {
-				publish(t, n1.client, "a", "other")
+				publish(t, n1.Stream(), "a", "other")
 			}
 			if name == "snapshot" {
 				for range 3 {
-					publish(t, n1.client, "a", string(make([]byte, 400<<10)))
+					publish(t, n1.Stream(), "a", string(make([]byte, 400<<10)))
 				}
-				w.until("the log is short", func() bool { return w.log("n1").says("snapshot complete") })
+				within(t, "the log is short", func() bool { return logOf(n1.Config).says("snapshot complete") })
 			}
 			for range 2 { // the second time, nobody tells it
-				w.start("n2")
-				wants(t, w.ends("n2"), "the cluster has lost acknowledged messages")
-				w.stopped("n1")
+				n2.Start()
+				wants(t, ends(t, n2), "the cluster has lost acknowledged messages")
+				shutDown(t, n1)
 			}
-			recoverNode(t, w.nodes["n2"].config.Dir)
-			w.start("n2")
-			w.awaitReady("n2")
-			if got := recoverAll(t, w.nodes["n2"].client); len(got) != 10 || got[9] != "lost" {
+			recoverNode(t, n2.Config.Dir)
+			bringUp(n2)
+			if got := recoverAll(t, n2.Stream()); len(got) != 10 || got[9] != "lost" {
 				t.Errorf("after the recovery, n2 has %.10q", got)
 			}
 		})

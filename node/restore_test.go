@@ -1,4 +1,4 @@
-package node
+package node_test
 
 import (
 	"bytes"
@@ -15,6 +15,7 @@ import (
 	"chorale/internal/disk"
 	"chorale/internal/message"
 	"chorale/internal/verify"
+	. "chorale/node"
 	"chorale/node/backup"
 	"chorale/node/replica/datadir"
 )
@@ -49,7 +50,7 @@ func restoreTo(t *testing.T, from, dir, id string) error {
 func TestRestore(t *testing.T) {
 	t.Parallel()
 	c := single(t, t.TempDir())
-	c.SegmentBytes = minSegmentBytes
+	c.SegmentBytes = MinSegmentBytes
 	a, _ := boot(t, c)
 	old := dial(t, a.API)
 	var b message.Builder

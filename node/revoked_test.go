@@ -1,4 +1,4 @@
-package node
+package node_test
 
 import (
 	"bufio"
@@ -25,6 +25,7 @@ import (
 	"chorale/client/admin"
 	"chorale/internal/certs"
 	"chorale/internal/must"
+	. "chorale/node"
 	"chorale/node/service/servicetest"
 
 	"google.golang.org/grpc/codes"
@@ -154,7 +155,7 @@ func TestRevocationEndsStreams(t *testing.T) {
 			}
 		}
 	}
-	idle.SetDeadline(time.Now().Add(idleLimit / 2))
+	idle.SetDeadline(time.Now().Add(IdleLimit / 2))
 	if _, err := io.ReadAll(idle); timedOut(err) {
 		t.Error("an idle connection stays open")
 	}
@@ -218,11 +219,11 @@ func TestRevokedNode(t *testing.T) {
 	d, ctx := certs.Dir(t.TempDir()), t.Context()
 	ca := must.Get(d.CreateCA(testValidity))
 	renew := func(id string) { must.Get(0, d.Save(id, must.Get(ca.Node(id, testValidity)), true)) }
-	w := newTestCluster(t, func(c *Config) { renew(c.ID); c.TLS = d.Files(c.ID) })
-	at, others := w.nodes["n1"].at, []string{w.nodes["n1"].at.API, w.nodes["n2"].at.API}
+	w := threeNodes(t, func(c *Config) { renew(c.ID); c.TLS = d.Files(c.ID) })
+	at, others := w["n1"].At, []string{w["n1"].At.API, w["n2"].At.API}
 	operator := adminAt(t, client.Options{TLS: must.Get(d.Files("n1").ClientConfig())}, others...)
 	var secret string
-	w.until("a token is created", func() bool {
+	within(t, "a token is created", func() bool {
 		name := fmt.Sprint("ops", time.Now().UnixNano()) // an earlier attempt may have succeeded
 		secret, _ = operator.CreateToken(ctx, name, admin.TokenOptions{Rights: admin.Rights{Operate: true}})
 		return secret != ""
@@ -230,7 +231,7 @@ func TestRevokedNode(t *testing.T) {
 	trusting := must.Get(certs.Files{CA: d.Files("n1").CA}.ClientConfig())
 	ops := adminAt(t, client.Options{TLS: trusting, Token: secret}, others...)
 	known := func(id string, n int) {
-		w.until("the cluster knows the certificates of "+id, func() bool {
+		within(t, "the cluster knows the certificates of "+id, func() bool {
 			list, _ := ops.Certificates(ctx, id, 0)
 			return len(slices.DeleteFunc(list.GetCertificates(), func(c *api.Certificate) bool {
 				return !slices.Contains(slices.Concat(c.Members, c.FormerNodes), id)
@@ -260,37 +261,36 @@ func TestRevokedNode(t *testing.T) {
 	}
 
 	must.Get(operator.RevokeCertificates(ctx, admin.Revocation{Node: "n3", Force: true}))
-	wants(t, w.ends("n3"), `the certificate of "n3" was revoked`)
+	wants(t, ends(t, w["n3"]), `the certificate of "n3" was revoked`)
 	renew("n3")
-	w.start("n3")
-	w.awaitReady("n3")
+	bringUp(w["n3"])
 	known("n3", 2)
 
 	stolen := snapshot("n3")
-	must.Get(0, w.stop("n3"))
-	w.until("n3 is removed", func() bool {
+	must.Get(0, w["n3"].Stop())
+	within(t, "n3 is removed", func() bool {
 		err := ops.ChangeMember(ctx, "n3", admin.RemoveMember)
 		return err == nil || strings.Contains(err.Error(), "was removed")
 	})
 	const hello = `{"From":"a","To":"b"}`
 	wants(t, exchangeBytes(at.Raft, stolen, []byte(hello)), "but this is node n1") // the removal alone changes nothing
-	w.until("its certificates are revoked", func() bool {
+	within(t, "its certificates are revoked", func() bool {
 		list, _ := ops.RevokeCertificates(ctx, admin.Revocation{Node: "n3"})
 		return len(list.GetCertificates()) == 2
 	})
 	for _, id := range []string{"n1", "n2"} {
-		w.until(id+" has saved the list", func() bool {
-			saved, _ := os.ReadFile(filepath.Join(w.nodes[id].config.Dir, "revoked.json"))
+		within(t, id+" has saved the list", func() bool {
+			saved, _ := os.ReadFile(filepath.Join(w[id].Config.Dir, "revoked.json"))
 			return strings.Contains(string(saved), certs.Fingerprint(certificateOf(stolen).Leaf))
 		})
 		for _, config := range []*tls.Config{first, stolen} {
-			wants(t, exchangeBytes(w.nodes[id].at.Raft, config, []byte(hello)), "bad certificate")
+			wants(t, exchangeBytes(w[id].At.Raft, config, []byte(hello)), "bad certificate")
 		}
 	}
 	thief := newVisitor(t, at, stolen)
 	for name, m := range eachMethod {
 		var got codes.Code
-		w.until(name+" is answered", func() bool {
+		within(t, name+" is answered", func() bool {
 			got, _ = thief.callGRPC(t, m, servicetest.Rights[name].Request)
 			return got != codes.Unavailable
 		})
@@ -298,35 +298,36 @@ func TestRevokedNode(t *testing.T) {
 			t.Errorf("%s: got %v", name, got)
 		}
 	}
-	w.add("n4", func(c *Config) { c.TLS = d.Files("n3") })
-	wants(t, w.ends("n4"), `the certificate of "n3" was revoked`)
+	w["n4"] = newcomer(t, "n4", w["n1"].Config.Join, func(c *Config) { c.TLS = d.Files("n3") })
+	w["n4"].Start()
+	wants(t, ends(t, w["n4"]), `the certificate of "n3" was revoked`)
 }
 
 // TestSavedRevocations gives a node a list that its log lacks. The list must count while the node catches up, as after
 // a restart. Then the log must decide, because the file may be damaged, or left over from another cluster.
 func TestSavedRevocations(t *testing.T) {
 	t.Parallel()
-	d, w, free := certs.Dir(t.TempDir()), emptyCluster(t), freeAddresses(t, 4)
+	d, free := certs.Dir(t.TempDir()), freeAddresses(t, 4)
 	n := tlsNode{ca: must.Get(d.CreateCA(testValidity)), files: d.Files("n1")}
-	n.API, n.HTTP, n.Raft, w.seeds = free[0], free[1], free[2], free[3:]
+	n.API, n.HTTP, n.Raft = free[0], free[1], free[2]
 	must.Get(0, d.Save("n1", must.Get(n.ca.Node("n1", testValidity)), false))
 	listed, later := n.showing(n.ca.Node("old", testValidity)), n.showing(n.ca.Node("older", testValidity))
 	var file string
 	listening := make(chan struct{}, 2)
-	w.add("n1", func(c *Config) {
-		c.API, c.HTTP, c.Raft, c.Gossip = n.API, n.HTTP, n.Raft, w.seeds[0]
+	n1 := newcomer(t, "n1", free[3:], func(c *Config) {
+		c.API, c.HTTP, c.Raft, c.Gossip = n.API, n.HTTP, n.Raft, free[3]
 		c.TLS, c.BootstrapExpect, c.Listening = n.files, 3, func() { listening <- struct{}{} }
 		file = filepath.Join(c.Dir, "revoked.json")
 		must.Get(0, os.WriteFile(file, fmt.Appendf(nil, `{"version":99,"list":[{"certificate":{"fingerprint":%q}}]}`,
 			certs.Fingerprint(certificateOf(listed).Leaf)), 0o600))
 	})
+	n1.Start()
 	within(t, "the node listens", func() bool { return len(listening) > 0 })
 	checkRevoked(t, n, listed)
 
-	must.Get(0, w.stop("n1"))
-	w.nodes["n1"].config.BootstrapExpect, w.nodes["n1"].config.Join = 1, nil
-	w.start("n1")
-	w.awaitReady("n1")
+	shutDown(t, n1)
+	n1.Config.BootstrapExpect, n1.Config.Join = 1, nil
+	bringUp(n1)
 	fingerprint := certs.Fingerprint(certificateOf(later).Leaf)
 	operator := adminAt(t, client.Options{TLS: must.Get(n.files.ClientConfig())}, n.API)
 	must.Get(operator.RevokeCertificates(t.Context(), admin.Revocation{Fingerprints: []string{fingerprint}}))
@@ -344,32 +345,32 @@ func TestRenewAndRevoke(t *testing.T) {
 	d, ctx := certs.Dir(t.TempDir()), t.Context()
 	ca := must.Get(d.CreateCA(testValidity))
 	renew := func(id string) { must.Get(0, d.Save(id, must.Get(ca.Node(id, testValidity)), true)) }
-	w := newTestCluster(t, func(c *Config) { renew(c.ID); c.TLS = d.Files(c.ID) })
+	w := threeNodes(t, func(c *Config) { renew(c.ID); c.TLS = d.Files(c.ID) })
 	renew("admin")
 	config, id := must.Get(d.Files("admin").ClientConfig()), "n1"
-	operator := adminAt(t, client.Options{TLS: config}, w.nodes["n1"].at.API, w.nodes["n2"].at.API)
+	operator := adminAt(t, client.Options{TLS: config}, w["n1"].At.API, w["n2"].At.API)
 	leads := func(m *api.Member) bool { return m.NodeId == id && m.Leader }
 	if slices.ContainsFunc(must.Get(operator.Members(ctx)).Members, leads) {
 		id = "n2"
 	}
 	reported := func() string {
 		fingerprint := certs.Fingerprint(must.Get(certs.ParseLeaf(must.Get(os.ReadFile(d.Files(id).Cert)))))
-		w.until("the cluster knows the certificate", func() bool {
+		within(t, "the cluster knows the certificate", func() bool {
 			list, _ := operator.Certificates(ctx, fingerprint, 0)
 			return len(list.GetCertificates()) == 1 && len(list.GetCertificates()[0].Members) == 1
 		})
 		return fingerprint
 	}
-	old, load := reported(), startSteadyLoad(t, "a", []string{w.nodes[id].at.API}, config)
+	old, load := reported(), startSteadyLoad(t, "a", []string{w[id].At.API}, config)
 	load.flows()
 	renew(id)
 	reported()
-	innocent := newVisitor(t, w.nodes[id].at, config)
-	w.until("the old key is revoked", func() bool {
+	innocent := newVisitor(t, w[id].At, config)
+	within(t, "the old key is revoked", func() bool {
 		_, err := operator.RevokeCertificates(ctx, admin.Revocation{Fingerprints: []string{old}})
 		return err == nil
 	})
-	w.until(id+" reaches the leader", func() bool {
+	within(t, id+" reaches the leader", func() bool {
 		code, text := innocent.callHTTP(t, "GET /v1/tokens")
 		if strings.Contains(text, api.ReasonRevoked) {
 			t.Fatalf("%s tells an innocent client: %s", id, text)

@@ -1,4 +1,4 @@
-package node
+package node_test
 
 import (
 	"bytes"
@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"chorale/api"
+	. "chorale/node"
 )
 
 // TestBitFlips checks that a node finds flipped bits in a file that nobody reads, and says which file is
@@ -19,7 +20,7 @@ import (
 func TestBitFlips(t *testing.T) {
 	t.Parallel()
 	c := single(t, t.TempDir())
-	c.SegmentBytes, c.ScrubEvery = minSegmentBytes, minScrubEvery
+	c.SegmentBytes, c.ScrubEvery = MinSegmentBytes, MinScrubEvery
 	a, _ := boot(t, c)
 	client := dial(t, a.API)
 	for i := range 4 {

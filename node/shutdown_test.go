@@ -3,8 +3,9 @@ package node
 import (
 	"context"
 	"errors"
-	"net"
+	"io"
 	"slices"
+	"strings"
 	"testing"
 	"time"
 
@@ -15,52 +16,38 @@ import (
 	"chorale/node/replica/datadir"
 
 	"google.golang.org/grpc"
-	"google.golang.org/grpc/health/grpc_health_v1"
+	"google.golang.org/grpc/credentials/insecure"
 )
 
-// TestStopDespiteClients checks that silent connections, unfinished handshakes and open calls don't block the shutdown.
-func TestStopDespiteClients(t *testing.T) {
-	t.Parallel()
-	c := single(t, t.TempDir())
-	c.ShutdownTimeout = patience
-	a, stop := boot(t, c)
-	publish(t, dial(t, a.API), "a", "x")
-	for _, address := range []string{a.API, a.HTTP, a.Raft, a.Gossip} {
-		for _, says := range []string{"", "P", "PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n", "GET /metrics HTTP/1.1\r\n"} {
-			conn, err := net.Dial("tcp", address)
-			if err != nil {
-				t.Fatal(err)
-			}
-			defer conn.Close()
-			if _, err := conn.Write([]byte(says)); err != nil {
-				t.Fatal(err)
-			}
+// patience is long enough for a busy machine.
+const patience = time.Minute
+
+// alone configures a single-node cluster on free ports.
+func alone(t *testing.T) Config {
+	const free = "127.0.0.1:0"
+	c := Dev{Nodes: 1, Dir: t.TempDir(), LogOutput: io.Discard}.Configs()[0]
+	c.API, c.HTTP, c.Raft, c.Gossip = free, free, free, free
+	return c
+}
+
+func wantError(t *testing.T, err error, parts ...string) {
+	t.Helper()
+	for _, p := range parts {
+		if err == nil || !strings.Contains(err.Error(), p) {
+			t.Errorf("the error %v does not say %q", err, p)
 		}
-	}
-
-	// No timeout ends this call, so the node reaches its ShutdownTimeout unless it closes the connections itself.
-	health := grpc_health_v1.NewHealthClient(conn(t, a.API))
-	watch := must.Get(health.Watch(t.Context(), &grpc_health_v1.HealthCheckRequest{}))
-	must.Get(watch.Recv())
-
-	if err := stop(); err != nil {
-		t.Error(err)
 	}
 }
 
 // TestShutdownTimeout checks that a hanging shutdown ends in time, and that the error names the cause.
 func TestShutdownTimeout(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
-	p := &process{config: single(t, t.TempDir()), ctx: ctx, after: time.After}
+	p := &process{config: alone(t), ctx: ctx, after: time.After}
 	p.log = p.config.logger(newLogFilter())
 	p.config.ShutdownTimeout = 10 * time.Millisecond
 	p.stopStep.Store("a disk that hangs")
 	cancel()
-	if err := p.await(nil); err == nil {
-		t.Error("no error")
-	} else {
-		wants(t, err.Error(), "within 10ms", "--shutdown-timeout", "a disk that hangs")
-	}
+	wantError(t, p.await(nil), "within 10ms", "--shutdown-timeout", "a disk that hangs")
 }
 
 // TestFailedNodeExitsDespiteHangingCall has a gRPC handler that never returns, like one that reads from a hanging disk.
@@ -68,7 +55,7 @@ func TestShutdownTimeout(t *testing.T) {
 // run again, it must have saved that.
 func TestFailedNodeExitsDespiteHangingCall(t *testing.T) {
 	t.Parallel()
-	c := single(t, t.TempDir())
+	c := alone(t)
 	c.ShutdownTimeout, c.ConnectionBytes = patience, 64<<20
 	p := newProcess(c)
 	timeUp := make(chan time.Time, 1) // the test decides when ShutdownTimeout has passed
@@ -90,7 +77,10 @@ func TestFailedNodeExitsDespiteHangingCall(t *testing.T) {
 	ready, ended := make(chan Addresses, 1), make(chan error, 1)
 	p.config.Serving = func(a Addresses) { ready <- a }
 	go func() { ended <- p.live(t.Context(), p.openAndRun) }()
-	go conn(t, (<-ready).API).Invoke(t.Context(), "/Test/Hang", &api.GetStatusRequest{}, &api.GetStatusResponse{})
+	conn := must.Get(grpc.NewClient("passthrough:///"+(<-ready).API,
+		append(api.DialOptions(), grpc.WithTransportCredentials(insecure.NewCredentials()))...))
+	defer conn.Close()
+	go conn.Invoke(t.Context(), "/Test/Hang", &api.GetStatusRequest{}, &api.GetStatusResponse{})
 	<-hanging
 
 	const step = "clients to receive their last responses"
@@ -104,7 +94,7 @@ func TestFailedNodeExitsDespiteHangingCall(t *testing.T) {
 	timeUp <- time.Now()
 	select {
 	case err := <-ended:
-		wants(t, err.Error(), "--shutdown-timeout", raftlog.ErrForked.Error(), step)
+		wantError(t, err, "--shutdown-timeout", raftlog.ErrForked.Error(), step)
 	case <-ctx.Done():
 		t.Error("the node keeps running")
 	}

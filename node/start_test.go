@@ -1,4 +1,4 @@
-package node
+package node_test
 
 import (
 	"context"
@@ -8,6 +8,8 @@ import (
 	"sync/atomic"
 	"testing"
 	"time"
+
+	. "chorale/node"
 )
 
 // TestLateDNS checks that a node waits until its own name resolves, and logs why.
@@ -16,14 +18,14 @@ func TestLateDNS(t *testing.T) {
 	c := single(t, t.TempDir())
 	c.Advertise = "localhost"
 	var asked atomic.Int32
-	c.lookup = func(context.Context, string) ([]string, error) {
+	c.SetLookup(func(context.Context, string) ([]string, error) {
 		if asked.Add(1) < 3 {
 			return nil, errors.New("no such host")
 		}
 		return []string{"127.0.0.1"}, nil
-	}
+	})
 	boot(t, c)
-	if log := c.LogOutput.(*testLog); !log.says("waiting for a host name to resolve") ||
+	if log := logOf(c); !log.says("waiting for a host name to resolve") ||
 		!log.says("setting=advertise name=localhost") {
 		t.Error("the log doesn't say what the node waits for")
 	}
@@ -35,11 +37,11 @@ func TestLateDNSInterrupted(t *testing.T) {
 	c := single(t, t.TempDir())
 	c.Advertise = "nowhere.invalid"
 	ctx, cancel := context.WithCancel(t.Context())
-	c.lookup = func(ctx context.Context, _ string) ([]string, error) {
+	c.SetLookup(func(ctx context.Context, _ string) ([]string, error) {
 		cancel()
 		<-ctx.Done()
 		return nil, ctx.Err()
-	}
+	})
 	ended := make(chan error, 1)
 	go func() { ended <- Run(ctx, c) }()
 	select {
@@ -77,5 +79,22 @@ func TestAdvertiseForms(t *testing.T) {
 		if err := c.Validate(); (err == nil) != valid || err != nil && (!errors.As(err, &bad) || bad.Key != "advertise") {
 			t.Errorf("%q: %v", advertise, err)
 		}
+	}
+}
+
+// TestQuietStartAndStop checks that normal starts and stops log no warnings. It fails if a new version of Raft or
+// memberlist changes the text of its routine lines.
+func TestQuietStartAndStop(t *testing.T) {
+	t.Parallel()
+	c := single(t, t.TempDir())
+	c.LogLevel = "warn"
+	for range 2 {
+		_, stop := boot(t, c)
+		if err := stop(); err != nil {
+			t.Fatal(err)
+		}
+	}
+	if log := logOf(c).String(); log != "" {
+		t.Errorf("the log has\n%s", log)
 	}
 }

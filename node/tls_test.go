@@ -1,4 +1,4 @@
-package node
+package node_test
 
 import (
 	"bytes"
@@ -26,6 +26,7 @@ import (
 	"chorale/client/admin"
 	"chorale/internal/certs"
 	"chorale/internal/must"
+	. "chorale/node"
 
 	"github.com/hashicorp/go-msgpack/v2/codec"
 	"google.golang.org/grpc/codes"
@@ -46,7 +47,7 @@ type tlsNode struct {
 
 func bootTLS(t testing.TB, logLevel string) tlsNode {
 	d, c := certs.Dir(t.TempDir()), single(t, t.TempDir())
-	n := tlsNode{ca: must.Get(d.CreateCA(testValidity)), files: d.Files(c.ID), log: c.LogOutput.(*testLog)}
+	n := tlsNode{ca: must.Get(d.CreateCA(testValidity)), files: d.Files(c.ID), log: logOf(c)}
 	must.Get(0, d.Save(c.ID, must.Get(n.ca.Node(c.ID, testValidity)), false))
 	c.TLS, c.LogLevel = n.files, logLevel
 	c.HTTPOrigins = []string{"https://app.example.org"}
@@ -175,7 +176,7 @@ func TestTLSListeners(t *testing.T) {
 	}
 	within(t, "the certificate is reported", func() bool { return n.log.says("loaded the TLS files") })
 	checkMonitoring(t, n.callHTTP(own, "/metrics"))
-	if got := n.callHTTP(own, "/healthz?"+strings.Repeat("x", 2*maxHeaderBytes)); strings.Contains(got, ok) {
+	if got := n.callHTTP(own, "/healthz?"+strings.Repeat("x", 2*MaxHeaderBytes)); strings.Contains(got, ok) {
 		t.Error("the node accepts headers above its limit")
 	}
 
@@ -286,7 +287,7 @@ func TestForgedGossip(t *testing.T) {
 	heard("after-bad-file", key)
 
 	must.Get(0, os.WriteFile(n.files.GossipKeys, []byte(next), 0o600))
-	within(t, "the node loads the key", func() bool { return n.log.loads() == 2 })
+	within(t, "the node loads the key", func() bool { return loads(n.log) == 2 })
 	n.announce("forged-old-key", key, intact)
 	heard("rotated", next)
 	if n.log.says("forged-") || n.log.says(key) || n.log.says(next[:20]) {
@@ -294,25 +295,8 @@ func TestForgedGossip(t *testing.T) {
 	}
 }
 
-func TestForgedGossipCannotFloodTheLog(t *testing.T) {
-	f, now := newLogFilter(), time.Now()
-	for i := range 2 * gossipBurst {
-		line := fmt.Sprintf(`memberlist: discarding packet with unacceptable label "%d"`, i)
-		if got := f.excludes(line, nil, now); got != (i >= gossipBurst) {
-			t.Fatalf("line %d is excluded: %v", i, got)
-		}
-	}
-	if f.excludes("write", []any{"error", io.EOF}, now) || f.excludes("memberlist: later", nil, now.Add(2*gossipEvery)) {
-		t.Error("the flood hides other lines")
-	}
-}
-
 // loads returns how often the node has applied its TLS files.
-func (l *testLog) loads() int {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	return bytes.Count(l.b.Bytes(), []byte("loaded the TLS files"))
-}
+func loads(log *testLog) int { return strings.Count(log.String(), "loaded the TLS files") }
 
 // FuzzListeners sends bytes to all listeners, inside and outside TLS. The node must keep serving.
 func FuzzListeners(f *testing.F) {

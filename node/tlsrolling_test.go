@@ -1,4 +1,4 @@
-package node
+package node_test
 
 import (
 	"context"
@@ -109,18 +109,17 @@ func TestRollingTLS(t *testing.T) {
 		dirs[id], hangups[id] = certs.Dir(t.TempDir()), make(chan os.Signal, 1)
 		install(id, oldCA.Cert, oldCA, oldKey)
 	}
-	w, machines := newMachines(t)
-	addresses := []string{machines[0].api, machines[1].api, machines[2].api}
+	w := threeNodes(t)
+	addresses := []string{w["n1"].At.API, w["n2"].At.API, w["n3"].At.API}
 	restart := func(mode secure.Mode, loads ...*steadyLoad) {
 		for _, id := range firstNodes {
-			w.stopped(id)
-			c := &w.nodes[id].config
+			shutDown(t, w[id])
+			c := &w[id].Config
 			c.TLS, c.TLSMode = dirs[id].Files(id), mode
 			c.TLS.ClientCA = ""
 			c.Reload = hangups[id]
 			c.Reread = func() (string, error) { return "debug", nil }
-			w.start(id)
-			w.awaitReady(id)
+			bringUp(w[id])
 			for _, l := range loads {
 				l.flows()
 			}
@@ -138,10 +137,10 @@ func TestRollingTLS(t *testing.T) {
 
 	reload := func(trusted []byte, signer *certs.CA, keys ...string) {
 		for _, id := range firstNodes {
-			before := w.log(id).loads()
+			before := loads(logOf(w[id].Config))
 			install(id, trusted, signer, keys...)
 			hangups[id] <- syscall.SIGHUP
-			w.until(id+" loads its files", func() bool { return w.log(id).loads() > before })
+			within(t, id+" loads its files", func() bool { return loads(logOf(w[id].Config)) > before })
 			secured.flows()
 		}
 	}
@@ -150,16 +149,15 @@ func TestRollingTLS(t *testing.T) {
 	install("app", both, newCA)
 	reload(newCA.Cert, newCA, newKey)
 	// A restarted node needs gossip and Raft with the new credentials to become ready.
-	w.stopped("n1")
-	w.start("n1")
-	w.awaitReady("n1")
+	shutDown(t, w["n1"])
+	bringUp(w["n1"])
 	secured.flows()
 	secured.end()
 	for _, id := range firstNodes {
-		n := tlsNode{Addresses: w.nodes[id].at, files: dirs[id].Files(id)}
+		n := tlsNode{Addresses: w[id].At, files: dirs[id].Files(id)}
 		wants(t, n.callAPI(t, app), "served")
 		wants(t, n.callAPI(t, nil), "require TLS")
-		w.until(id+" refuses the old CA", func() bool {
+		within(t, id+" refuses the old CA", func() bool {
 			return n.callAPI(t, n.showing(oldCA.Node("old", testValidity))) != "served"
 		})
 	}

@@ -1,4 +1,4 @@
-package node
+package node_test
 
 import (
 	"net/http"
@@ -25,20 +25,20 @@ func TestUserTokenMakesEveryCall(t *testing.T) {
 	w, visitors := securedCluster(t)
 
 	var issued *api.UserToken
-	w.until("a user token is issued", func() bool {
+	within(t, "a user token is issued", func() bool {
 		issued, _ = api.NewAdminClient(visitors['o'].conn).IssueUserToken(visitors['o'].context(t),
 			&api.IssueUserTokenRequest{User: "alice", Subscribe: []string{"a/**"}})
 		return issued != nil
 	})
 
 	aboutCluster := regexp.MustCompile(`\bn[123]\b|127\.0\.0\.1|token o\b`)
-	for id, n := range w.nodes {
-		user := newVisitor(t, n.at, visitors['0'].web.Transport.(*http.Transport).TLSClientConfig)
+	for id, n := range w {
+		user := newVisitor(t, n.At, visitors['0'].web.Transport.(*http.Transport).TLSClientConfig)
 		user.token = issued.Token
 		check := func(name string, call func() (codes.Code, string)) {
 			var got codes.Code
 			var text string
-			w.until(name+" is answered", func() bool { got, text = call(); return got != codes.Unavailable })
+			within(t, name+" is answered", func() bool { got, text = call(); return got != codes.Unavailable })
 
 			failed := got == codes.Unauthenticated || got == codes.Internal
 			if failed || (got == codes.PermissionDenied) == openToUsers.MatchString(name) || aboutCluster.MatchString(text) {
@@ -69,7 +69,7 @@ func TestUserTokenMakesEveryCall(t *testing.T) {
 			}
 		}
 
-		if w.log(id).says(user.token) {
+		if logOf(w[id].Config).says(user.token) {
 			t.Errorf("%s has logged the user token", id)
 		}
 	}

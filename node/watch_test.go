@@ -1,4 +1,4 @@
-package node
+package node_test
 
 import (
 	"context"
@@ -10,6 +10,8 @@ import (
 
 	"chorale/api"
 	"chorale/internal/must"
+	. "chorale/node"
+	"chorale/node/internal/nodetest"
 
 	"google.golang.org/grpc/health/grpc_health_v1"
 )
@@ -21,37 +23,24 @@ func TestLeaderUnreachable(t *testing.T) {
 		t.Skip("slow: use make test-all")
 	}
 	t.Parallel()
-	w := &testCluster{t: t, nodes: map[string]*testNode{}, seeds: freeAddresses(t, 2)}
-	realAPI := map[string]string{}
-	for i, id := range []string{"n1", "n2"} {
-		realAPI[id] = freeAddresses(t, 1)[0]
-		w.add(id, func(c *Config) {
-			c.API = realAPI[id]
-			c.BootstrapExpect, c.Gossip, c.apiAddress = 2, w.seeds[i], "127.0.0.1:1" // nobody listens there
-		})
+	nodes := nodetest.NewCluster(t, 2)
+	for _, n := range nodes {
+		n.Config.LogOutput = newLog(t)
+		n.Config.SetAPIAddress("127.0.0.1:1") // nobody listens there
 	}
-	t.Cleanup(func() {
-		for id := range w.nodes {
-			if err := w.stop(id); err != nil {
-				t.Errorf("%s ended with %v", id, err)
-			}
-		}
-	})
-	for _, n := range w.nodes {
-		n.at = <-n.ready
-	}
+	bringUp(nodes...)
 	within(t, "the leader is ready, and the follower says why it isn't", func() bool {
 		const why = "cannot reach the API of the leader"
-		a, b := readyz(t, w.nodes["n1"].at.HTTP), readyz(t, w.nodes["n2"].at.HTTP)
+		a, b := readyz(t, nodes[0].At.HTTP), readyz(t, nodes[1].At.HTTP)
 		return a == "ok\n" && strings.Contains(b, why) || b == "ok\n" && strings.Contains(a, why)
 	})
 
 	// Both nodes serve clients, but a supervisor must get the same answer from either kind of probe.
-	for id, n := range w.nodes {
-		health := grpc_health_v1.NewHealthClient(conn(t, realAPI[id]))
-		within(t, "the gRPC health service of "+id+" agrees with /readyz", func() bool {
+	for _, n := range nodes {
+		health := grpc_health_v1.NewHealthClient(conn(t, n.Config.API))
+		within(t, "the gRPC health service of "+n.Config.ID+" agrees with /readyz", func() bool {
 			answer := must.Get(health.Check(t.Context(), &grpc_health_v1.HealthCheckRequest{}))
-			ready := readyz(t, n.at.HTTP) == "ok\n"
+			ready := readyz(t, n.At.HTTP) == "ok\n"
 			return (answer.Status == grpc_health_v1.HealthCheckResponse_SERVING) == ready
 		})
 	}
@@ -64,20 +53,21 @@ func TestUnreachableLeaderHandsOver(t *testing.T) {
 	}
 	t.Parallel()
 	block := map[string]func(){}
-	w := newTestCluster(t, func(c *Config) {
-		c.API = freeAddresses(t, 1)[0]
-		c.apiAddress, block[c.ID] = relay(t, c.API)
+	w := threeNodes(t, func(c *Config) {
+		address, closeRelay := relay(t, c.API)
+		c.SetAPIAddress(address)
+		block[c.ID] = closeRelay
 	})
 	leaderOf := func(id string) string {
-		s, _ := w.nodes[id].client.GetStatus(t.Context(), &api.GetStatusRequest{})
+		s, _ := w[id].Stream().GetStatus(t.Context(), &api.GetStatusRequest{})
 		return s.GetLeaderId()
 	}
 	var blocked string
-	w.until("there is a leader", func() bool { blocked = leaderOf("n1"); return blocked != "" })
+	within(t, "there is a leader", func() bool { blocked = leaderOf("n1"); return blocked != "" })
 	block[blocked]()
 	other := map[string]string{"n1": "n2", "n2": "n3", "n3": "n1"}[blocked]
-	w.until("another node leads", func() bool { return leaderOf(other) != "" && leaderOf(other) != blocked })
-	publish(t, w.nodes[other].client, "a", "x")
+	within(t, "another node leads", func() bool { return leaderOf(other) != "" && leaderOf(other) != blocked })
+	publish(t, w[other].Stream(), "a", "x")
 }
 
 // relay returns an address that passes connections on to the target. The function closes it, and all its connections.

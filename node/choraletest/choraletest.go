@@ -12,8 +12,6 @@ package choraletest
 import (
 	"bytes"
 	"context"
-	"errors"
-	"net/netip"
 	"slices"
 	"sync"
 	"testing"
@@ -21,21 +19,18 @@ import (
 
 	"chorale/client"
 	"chorale/client/admin"
-	"chorale/internal/ports"
 	"chorale/internal/wait"
 	"chorale/node"
+	"chorale/node/internal/nodetest"
 )
 
 const (
-	// patience limits each wait. It is long enough for a machine that runs many other tests.
-	patience  = 2 * time.Minute
 	pollEvery = 20 * time.Millisecond
 	// A single node can't lose an election, so it uses the shortest timeout. Several nodes must tolerate a busy machine.
 	singleElection, clusterElection = 200 * time.Millisecond, 500 * time.Millisecond
-	// portsPerNode is the distance between the ports of two nodes; see node.Dev.Port.
-	portsPerNode = 10
-	maxNodes     = 9
-	maxLogBytes  = 16 << 10 // printed for each node
+
+	maxNodes    = 9
+	maxLogBytes = 16 << 10 // printed for each node
 )
 
 // An Option changes the cluster that Start starts.
@@ -77,23 +72,16 @@ func Start(t testing.TB, opts ...Option) *Cluster {
 		t.Fatalf("choraletest: %d nodes: want 1 to %d", o.nodes, maxNodes)
 	}
 
-	addresses, release, err := ports.Reserve(o.nodes * portsPerNode)
-	if err != nil {
-		t.Fatalf("choraletest: %v", err)
-	}
-	t.Cleanup(release)
-
 	c := &Cluster{t: t}
-	dev := node.Dev{Nodes: o.nodes, Dir: t.TempDir(), Port: int(netip.MustParseAddrPort(addresses[0]).Port())}
-	for _, config := range dev.Configs() {
-		m := &member{config: config}
-		m.config.LogOutput = &m.log
-		m.config.ElectionTimeout = clusterElection
+	for _, n := range nodetest.NewCluster(t, o.nodes) {
+		m := &member{Node: n}
+		m.Config.LogOutput = &m.log
+		m.Config.ElectionTimeout = clusterElection
 		if o.nodes == 1 {
-			m.config.ElectionTimeout = singleElection
+			m.Config.ElectionTimeout = singleElection
 		}
 		for _, edit := range o.edits {
-			edit(&m.config)
+			edit(&m.Config)
 		}
 		c.nodes = append(c.nodes, m)
 	}
@@ -111,7 +99,7 @@ func (c *Cluster) Client() *client.Client { return c.client }
 func (c *Cluster) Dial(o client.Options) *client.Client {
 	c.t.Helper()
 	if o.ConnectTimeout == 0 {
-		o.ConnectTimeout = patience
+		o.ConnectTimeout = nodetest.Patience
 	}
 
 	out, err := client.Dial(c.Addresses(), o)
@@ -125,7 +113,7 @@ func (c *Cluster) Dial(o client.Options) *client.Client {
 // Addresses returns the gRPC address of each node, as host:port.
 func (c *Cluster) Addresses() (out []string) {
 	for _, m := range c.nodes {
-		out = append(out, m.config.API)
+		out = append(out, m.Config.API)
 	}
 	return out
 }
@@ -133,7 +121,7 @@ func (c *Cluster) Addresses() (out []string) {
 // HTTPAddresses returns the HTTP address of each node, as host:port.
 func (c *Cluster) HTTPAddresses() (out []string) {
 	for _, m := range c.nodes {
-		out = append(out, m.config.HTTP)
+		out = append(out, m.Config.HTTP)
 	}
 	return out
 }
@@ -141,15 +129,15 @@ func (c *Cluster) HTTPAddresses() (out []string) {
 // Leader waits until a running node leads, and returns its number.
 func (c *Cluster) Leader() int {
 	c.t.Helper()
-	ctx, cancel := context.WithTimeout(context.Background(), patience)
+	ctx, cancel := context.WithTimeout(context.Background(), nodetest.Patience)
 	defer cancel()
 
 	leads := func(m *member) bool {
-		if m.kill == nil {
+		if !m.Started() {
 			return false
 		}
-		status, err := admin.New(c.client).Status(ctx, m.config.API)
-		return err == nil && status.LeaderId == m.config.ID
+		status, err := admin.New(c.client).Status(ctx, m.Config.API)
+		return err == nil && status.LeaderId == m.Config.ID
 	}
 
 	for {
@@ -157,7 +145,7 @@ func (c *Cluster) Leader() int {
 			return i
 		}
 		if !wait.Sleep(ctx, pollEvery) {
-			c.t.Fatalf("choraletest: no leader after %v: a majority of the nodes must run", patience)
+			c.t.Fatalf("choraletest: no leader after %v: a majority of the nodes must run", nodetest.Patience)
 		}
 	}
 }
@@ -175,31 +163,21 @@ func (c *Cluster) KillLeader() int {
 func (c *Cluster) Kill(i int) {
 	c.t.Helper()
 	if err := c.nodes[i].stop(); err != nil {
-		c.t.Fatalf("choraletest: node %s: %v", c.nodes[i].config.ID, err)
+		c.t.Fatalf("choraletest: node %s: %v", c.nodes[i].Config.ID, err)
 	}
 }
 
 // Restart starts all nodes that were killed, and waits until they are ready.
 func (c *Cluster) Restart() {
 	c.t.Helper()
-	// One failure can keep the other nodes from ever becoming ready, so it ends the wait for all of them.
-	ctx, fail := context.WithCancelCause(context.Background())
-	defer fail(nil)
-	ctx, cancel := context.WithTimeout(ctx, patience)
-	defer cancel()
-
-	var starts []<-chan struct{}
+	var started []*nodetest.Node
 	for _, m := range c.nodes {
-		if m.kill == nil {
-			starts = append(starts, m.start(fail))
+		if !m.Started() {
+			m.Start()
+			started = append(started, m.Node)
 		}
 	}
-
-	for _, ready := range starts {
-		if !wait.For(ctx, ready) {
-			c.t.Fatalf("choraletest: the nodes didn't become ready: %v", context.Cause(ctx))
-		}
-	}
+	nodetest.AwaitReady(started...)
 }
 
 func (c *Cluster) stop() {
@@ -207,7 +185,7 @@ func (c *Cluster) stop() {
 	for _, m := range c.nodes {
 		all.Go(func() {
 			if err := m.stop(); err != nil {
-				c.t.Errorf("choraletest: node %s: %v", m.config.ID, err)
+				c.t.Errorf("choraletest: node %s: %v", m.Config.ID, err)
 			}
 		})
 	}
@@ -215,46 +193,20 @@ func (c *Cluster) stop() {
 
 	for _, m := range c.nodes {
 		if c.t.Failed() {
-			c.t.Logf("the log of node %s ends with:\n%s", m.config.ID, m.log.tail())
+			c.t.Logf("the log of node %s ends with:\n%s", m.Config.ID, m.log.tail())
 		}
 	}
 }
 
 // member is a node of the cluster.
 type member struct {
-	config node.Config
-	log    logBuffer
-	kill   context.CancelCauseFunc // nil unless the node was started
-	ended  chan error
-}
-
-// start runs the node in the background, and calls onEnd with the result. The channel is closed when the node is ready.
-func (m *member) start(onEnd func(error)) <-chan struct{} {
-	ctx, kill := context.WithCancelCause(context.Background())
-	ready := make(chan struct{})
-	ended := make(chan error, 1)
-	m.kill = kill
-	m.ended = ended
-
-	config := m.config
-	config.Serving = func(node.Addresses) { close(ready) }
-	go func() {
-		err := node.Run(ctx, config)
-		onEnd(err)
-		ended <- err
-	}()
-	return ready
+	*nodetest.Node
+	log logBuffer
 }
 
 // stop kills the node. It returns an error if the node has failed for another reason.
 func (m *member) stop() error {
-	if m.kill == nil {
-		return nil
-	}
-
-	m.kill(node.ErrKilled)
-	m.kill = nil
-	if err := <-m.ended; !errors.Is(err, node.ErrKilled) && !node.NotMember(err) {
+	if err := m.Kill(); !node.NotMember(err) {
 		return err
 	}
 	return nil
