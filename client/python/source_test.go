@@ -17,7 +17,7 @@ func TestCore(t *testing.T) {
 	}
 	installed.Python(t)
 
-	python := exec.CommandContext(t.Context(), "python3", "-B", "-m", "unittest", "tests.test_core")
+	python := exec.CommandContext(t.Context(), "python3", "-B", "-m", "unittest", "tests.test_core", "tests.test_imports")
 	python.Env = slices.DeleteFunc(os.Environ(), func(e string) bool { return strings.HasPrefix(e, "CHORALE_") })
 	if report, err := python.CombinedOutput(); err != nil {
 		t.Errorf("%v\n%s", err, report)

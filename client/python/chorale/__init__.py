@@ -58,10 +58,8 @@ from ._state import Stats
 from ._subscribe import BackwardOptions, DiffOptions, SubscribeOptions
 from ._sync import Client, Subscription, dial
 from ._types import (
-    Ack,
     Deletion,
     Delivery,
-    Gap,
     Header,
     Headers,
     Message,
@@ -79,6 +77,7 @@ from ._types import (
     tip,
 )
 from ._users import UserToken
+from ._values import Ack, Gap
 from ._waits import Wait
 
 __version__ = "0.1.0"

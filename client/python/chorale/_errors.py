@@ -2,7 +2,7 @@
 
 from typing import Any
 
-lazy from ._types import Ack, Gap, decode_gap  # that module imports this one
+from ._values import Ack, Gap, decode_gap
 
 
 class Error(Exception):
@@ -67,7 +67,7 @@ class OtherClusterError(Error):
 class ExpiredError(Error):
     """Retention has deleted messages before they could be delivered. See `on_expired`."""
 
-    gap: "Gap"
+    gap: Gap
 
 
 class ViolationError(Error):

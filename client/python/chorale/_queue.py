@@ -20,7 +20,7 @@ from itertools import repeat
 from . import _errors as errors
 from ._cluster import Cluster, Request, deadline_after
 from ._io import Step, Steps, process
-from ._types import Ack
+from ._values import Ack
 
 Outcome = Ack | errors.Error
 

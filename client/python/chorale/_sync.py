@@ -24,7 +24,6 @@ from ._state import Stats
 from ._subscribe import BackwardOptions, DiffOptions, SubscribeOptions
 from ._subscription import Place
 from ._types import (
-    Ack,
     Delivery,
     HeadersLike,
     Message,
@@ -34,6 +33,7 @@ from ._types import (
     first,
 )
 from ._users import Filters, UserToken, issue
+from ._values import Ack
 
 if TYPE_CHECKING:
     import pyarrow

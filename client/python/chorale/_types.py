@@ -9,7 +9,7 @@ from contextlib import suppress
 from dataclasses import KW_ONLY, dataclass, field
 from datetime import UTC, datetime, timedelta
 from io import BytesIO
-from typing import TYPE_CHECKING, Any, Literal, NamedTuple, SupportsIndex, TypeVar, overload
+from typing import TYPE_CHECKING, Any, NamedTuple, SupportsIndex, TypeVar, overload
 from urllib.parse import parse_qs, urlencode
 
 from ._errors import InvalidError, ViolationError
@@ -121,17 +121,6 @@ class Message:
 _set_topic, _set_payload, _set_headers, _set_expected, _set_unchanged = (
     vars(Message)[name].__set__ for name in ("topic", "payload", "headers", "expected_last_seq", "unchanged")
 )
-
-
-@dataclass(frozen=True, slots=True)
-class Ack:
-    """Confirms that a majority of the nodes has stored a message or atomic batch, from `seq` on.
-
-    `duplicate` means that an earlier attempt has stored it.
-    """
-
-    seq: int
-    duplicate: bool = False
 
 
 # The cluster, the filters and a node's text of a position. Few programs ask each message for its position, so all
@@ -268,22 +257,6 @@ def integers(kind: str, data: bytes | bytearray) -> "array[int]":
     if sys.byteorder == "big":
         column.byteswap()
     return column
-
-
-@dataclass(frozen=True, slots=True)
-class Gap:
-    """Messages of `filter` with `after` < seq <= `last` were deleted before their delivery.
-
-    If the gap is `certain`, `filter` is the name of one topic. Otherwise, the cluster can only say
-    that matching messages may have been deleted. The `cause` is "expired" for a limit of age or
-    size, "replaced" if the topic keeps only its last messages, and "deleted" for `stop_at_deleted`.
-    """
-
-    filter: str
-    after: int
-    last: int
-    cause: Literal["expired", "replaced", "deleted"] = "expired"
-    certain: bool = True
 
 
 @dataclass(frozen=True, slots=True)
@@ -512,11 +485,6 @@ def decode_delivery(m: dict[str, Any]) -> Delivery:
     )
     time = datetime.fromisoformat(m["time"])
     return Delivery(m["seq"], m["prev"], time, m["topic"], headers, _bytes(m, "payload"))
-
-
-def decode_gap(e: dict[str, Any]) -> Gap:
-    cause, certain = e.get("cause", "expired"), not e.get("forgotten")
-    return Gap(e["topic"], e["after"], e["last"], cause, certain)
 
 
 def decode_deletion(e: dict[str, Any], after: After | None = None) -> Deletion:
