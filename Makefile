@@ -8,9 +8,8 @@ FUZZTIME  ?= 2m
 HISTORIES ?= 10000
 FROM      ?= 1
 RUNS      ?= 10
-# Only the command line sets these three. Some systems have a NAME in the environment.
+# Only the command line sets these two. Some systems have a NAME in the environment.
 NAME      :=
-FOR       :=
 PARTS     :=
 
 # All targets compile with the same flags, and so do the tests that build programs. They then share the build cache.
@@ -19,7 +18,7 @@ export GO
 export CGO_ENABLED := 0
 export GOFLAGS := $(shell $(GO) env GOFLAGS) -trimpath -gcflags=all=-dwarf=false
 
-.PHONY: help build demo chat image clean test test-all suite lint check-format vet format generate sim chaos table siege fuzz bench
+.PHONY: help build demo chat image clean test test-all suite lint check-format vet format generate sim chaos table fuzz bench
 .PHONY: freeze release reproducible set-license set-module
 
 ##@ Build and try
@@ -158,10 +157,6 @@ table: build ## run each variant of each fault RUNS=10 times, and print the verd
 	$(GO) build -mod=mod -modfile bin/next.mod -o bin/chorale-next \
 	  -ldflags '-s -w -X main.version=next -X chorale/raftfsm.featureLevel=255' ./cmd/chorale
 	bin/chorale-chaos table --out bin/chaos-runs --other bin/chorale-next --runs $(RUNS) $(ARGS)
-
-siege: build ## attack three nodes for FOR=10m, while an honest tenant uses them (Linux); ARGS='-attacks stuck'
-	$(GO) build -o bin/siege ./jepsen/siege
-	bin/siege -for $(or $(FOR),10m) $(ARGS)
 
 # By default, Go spends up to a minute minimizing each new input, hence -fuzzminimizetime.
 fuzz: ## run every fuzz target for FUZZTIME=2m

@@ -346,6 +346,26 @@ func TestUnauthenticatedCallerIsNotReadAhead(t *testing.T) {
 	})
 }
 
+// A call that is canceled at once has only a few bytes, so the charge for bytes wouldn't slow down a flood of them.
+func TestCanceledCallsCostProcessorTime(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const calls = 1000
+		_, conn, s := watch(newBudget(1<<30, 100))
+		f := http2.NewFramer(&s.in, nil)
+		for i := range uint32(calls) {
+			f.WriteHeaders(http2.HeadersFrameParam{StreamID: 2*i + 1, EndHeaders: true})
+			f.WriteRSTStream(2*i+1, http2.ErrCodeCancel)
+		}
+
+		start := time.Now() // virtual
+		io.Copy(io.Discard, conn)
+		want := time.Duration(float64(calls*callCost)/workShare) - workBurst
+		if took := time.Since(start); took < want*9/10 {
+			t.Errorf("the calls of an unauthenticated caller were read within %v, want about %v", took, want)
+		}
+	})
+}
+
 type counting struct {
 	net.Listener
 	*Budget
