@@ -78,7 +78,10 @@ func TestReportSaysOnlyWhatWasMeasured(t *testing.T) {
 		history History
 		want    string // the end of the text about readers
 	}{
-		{History{Explain: wasting(7), ExplainUnsplit: wasting(9)}, "7 B of other topics on average, and 9 B without a split."},
+		{
+			History{Explain: wasting(7), ExplainUnsplit: wasting(9)},
+			"7 B of other topics on average, and 9 B without a split.",
+		},
 		{History{Explain: wasting(7), MaxReaders: 2}, "7 B of other topics on average, in a sample of 2 topics."},
 		{History{}, ""},
 	} {
