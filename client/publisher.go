@@ -94,14 +94,15 @@ type Publisher struct {
 
 	producer           ProducerID
 	accepted, resolved uint64        // how many atomic batches were accepted, and how many have an outcome
-	moved              chan struct{} // closed and replaced when resolved grows
+	moved              chan struct{} // closed when resolved grows; nil while nobody waits for that
 	closed             bool
 	invalid            error // the error of the message without a number that stopped the publisher
 	failure            error // the error that ended the publisher
 	unreported         error // for the next Flush: an outcome was forgotten, or a limit has refused a message
 
 	progress time.Time   // when a batch last got its outcome; with WaitForQuota, also the end of a pause
-	giveUp   *time.Timer // fires if the oldest atomic batch has waited too long
+	giveUp   *time.Timer // calls overdue, at the latest when the oldest atomic batch has waited too long
+	armed    bool        // giveUp is running
 }
 
 // Publisher returns a new publisher. Close it when you are done.
@@ -128,7 +129,7 @@ func (c *Client) Publisher(o PublisherOptions) (*Publisher, error) {
 	p := &Publisher{
 		client: c, options: o, producer: o.Producer, waits: c.newWaiter(o.OnWait),
 		messages: semaphore.NewWeighted(int64(o.MaxMessages)), bytes: semaphore.NewWeighted(o.MaxBytes),
-		wake: wait.NewSignal(), ended: make(chan struct{}), moved: make(chan struct{}),
+		wake: wait.NewSignal(), ended: make(chan struct{}),
 		open: &batch{first: max(o.FirstNumber, 1)}, opened: make(chan struct{}), window: fullBatchesInFlight,
 	}
 	if !p.given() {
@@ -225,7 +226,8 @@ func (p *Publisher) accept(ctx context.Context, done func(Ack, error), entries [
 
 	if len(p.open.atomicBatches) == 1 {
 		p.open.since = time.Now()
-		if len(p.queue) == 0 {
+		if !p.armed {
+			p.armed = true
 			p.giveUp.Reset(p.options.GiveUpAfter)
 		}
 		p.wake.Notify()
@@ -337,7 +339,7 @@ func (p *Publisher) awaitOutcomes(ctx context.Context) error {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	for accepted := p.accepted; p.resolved < accepted; {
-		moved := p.moved
+		moved := p.nextOutcome()
 		p.mu.Unlock()
 		var err error
 		if !wait.For(ctx, moved) {
@@ -349,6 +351,14 @@ func (p *Publisher) awaitOutcomes(ctx context.Context) error {
 		}
 	}
 	return nil
+}
+
+// nextOutcome returns a channel that is closed when another batch has its outcome. The caller holds the lock.
+func (p *Publisher) nextOutcome() <-chan struct{} {
+	if p.moved == nil {
+		p.moved = make(chan struct{})
+	}
+	return p.moved
 }
 
 // Close stops accepting messages, waits as Flush does, and ends the publisher. When it returns, even with an error,

@@ -168,6 +168,33 @@ func TestPublishGivesUp(t *testing.T) {
 	})
 }
 
+// TestPauseDoesNotCountTowardsGivingUp publishes a message that is answered, pauses, and publishes one that isn't.
+func TestPauseDoesNotCountTowardsGivingUp(t *testing.T) {
+	for _, pause := range []time.Duration{0, 59 * time.Second, time.Minute, 61 * time.Second, 10 * time.Minute} {
+		synctest.Test(t, func(t *testing.T) {
+			c := newCluster(t, 1)
+			batches := 0
+			c.nodes[0].onBatch = func() verdict {
+				if batches++; batches > 1 {
+					return mute
+				}
+				return take
+			}
+			p := publisher(t, c.dial(t, Options{StallAfter: time.Hour}), PublisherOptions{GiveUpAfter: time.Minute})
+			if _, err := p.Publish(ctx, Message{Topic: "a"}).Wait(ctx); err != nil {
+				t.Fatal(err)
+			}
+			time.Sleep(pause)
+
+			begin := time.Now()
+			_, err := p.Publish(ctx, Message{Topic: "a"}).Wait(ctx)
+			if took := time.Since(begin); !errors.Is(err, ErrUnavailable) || took != time.Minute {
+				t.Errorf("after a pause of %v: got %v after %v, want ErrUnavailable after a minute", pause, err, took)
+			}
+		})
+	}
+}
+
 // TestPublishGivesUpWithoutProgress checks that each outcome restarts GiveUpAfter.
 // Calls that wait for room fail when the publisher gives up.
 func TestPublishGivesUpWithoutProgress(t *testing.T) {

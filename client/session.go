@@ -124,10 +124,6 @@ func (p *Publisher) connect(ctx context.Context, n *node) (publishStream, error)
 	if err := p.client.nodes.belongs(n, id[0]); err != nil {
 		return nil, err
 	}
-
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	p.rearm()
 	return s, nil
 }
 
@@ -179,9 +175,9 @@ func (p *Publisher) hasNothingToSend() bool {
 func (p *Publisher) awaitAnswers(ctx context.Context) bool {
 	for {
 		p.mu.Lock()
-		answered := p.sent == 0
+		answered, moved := p.sent == 0, p.nextOutcome()
 		p.mu.Unlock()
-		if answered || !wait.For(ctx, p.wake) {
+		if answered || !wait.For(ctx, moved) {
 			return answered
 		}
 	}
@@ -209,9 +205,6 @@ func (p *Publisher) take() *batch {
 	}
 
 	p.sent++
-	if p.sent == 1 {
-		p.rearm()
-	}
 	return p.queue[p.sent-1]
 }
 
@@ -263,12 +256,13 @@ func (p *Publisher) retire(b *batch, resolve func()) {
 	p.sent = max(p.sent-1, 0)
 	p.progress = time.Now()
 	p.window = min(p.window+1, fullBatchesInFlight) // grows again after a quota has cut it to 1
-	p.rearm()
+	if hasUnsent := len(p.queue) > p.sent || len(p.open.atomicBatches) > 0; hasUnsent {
+		p.wake.Notify()
+	}
 	p.mu.Unlock()
 
 	b.frame.Release()
 	p.release(b.atomicBatches...)
-	p.wake.Notify()
 	defer p.settle(len(b.atomicBatches))
 	resolve()
 }
@@ -278,16 +272,25 @@ func (p *Publisher) settle(atomicBatches int) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.resolved += uint64(atomicBatches)
-	close(p.moved)
-	p.moved = make(chan struct{})
+	if p.moved != nil {
+		close(p.moved)
+		p.moved = nil
+	}
 }
 
-// rearm resets the give-up timer. The caller holds the lock.
-func (p *Publisher) rearm() {
-	p.giveUp.Stop()
-	if since := p.oldest(); !since.IsZero() {
-		p.giveUp.Reset(time.Until(since.Add(p.options.GiveUpAfter)))
+// hasWaitedTooLong reports whether the oldest undecided atomic batch has reached GiveUpAfter. If it has time left, the
+// timer starts again. So an answer doesn't have to touch the timer.
+func (p *Publisher) hasWaitedTooLong() bool {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	since := p.oldest()
+	left := p.options.GiveUpAfter - time.Since(since)
+
+	p.armed = !since.IsZero() && left > 0
+	if p.armed {
+		p.giveUp.Reset(left)
 	}
+	return !since.IsZero() && left <= 0
 }
 
 // oldest returns the later of two times: when the oldest undecided atomic batch was accepted, and when the last outcome
@@ -341,7 +344,6 @@ func (p *Publisher) slowDown(n *node, err error) bool {
 	}
 	if p.options.WaitForQuota {
 		p.progress = time.Now().Add(e.retryAfter)
-		p.rearm()
 	}
 	p.mu.Unlock()
 
@@ -447,10 +449,7 @@ func (p *Publisher) refused(u *undecided) {
 
 // overdue ends the publisher if its oldest atomic batch has waited for too long.
 func (p *Publisher) overdue() {
-	p.mu.Lock()
-	since := p.oldest()
-	p.mu.Unlock()
-	if since.IsZero() || time.Since(since) < p.options.GiveUpAfter {
+	if !p.hasWaitedTooLong() {
 		return
 	}
 
@@ -478,8 +477,8 @@ func (p *Publisher) fail(err error) {
 
 // abandon fails all undecided atomic batches when the publisher ends.
 func (p *Publisher) abandon() {
-	p.giveUp.Stop()
 	p.mu.Lock()
+	p.giveUp.Stop()
 	p.closed = true
 	if p.failure == nil && p.resolved < p.accepted {
 		p.failure = fmt.Errorf("%w: the publisher still had messages with no known outcome", ErrClosed)
