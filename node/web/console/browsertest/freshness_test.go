@@ -26,6 +26,7 @@ func TestFreshness(t *testing.T) {
 	v.briefAudits = true
 
 	v.step(t, "empty", v.emptyCluster)
+	v.publish(t, "news/today", "first")
 	v.step(t, "tabs", v.manyTabs)
 	v.step(t, "frozen", v.frozen)
 	v.step(t, "latest", v.latestValue)
@@ -63,13 +64,10 @@ func (b *browser) seeNo(selector, text string) {
 	b.until(fmt.Sprintf("the end of %q in %s", text, selector), func() bool { return !b.has(selector, text) })
 }
 
-// emptyCluster also publishes the message that the later steps begin with.
 func (v visit) emptyCluster(t *testing.T) {
 	v.open("cluster")
 	v.see("main", "There are no messages to read. Publish one")
 	v.audit("empty")
-	v.publish(t, "news/today", "first")
-	v.seeNo("main", "There are no messages to read")
 }
 
 func (v visit) manyTabs(t *testing.T) {
@@ -194,6 +192,9 @@ func (v visit) stored(t *testing.T) {
 	}
 	v.open("cluster")
 	before := count()
+	if v.has("main", "There are no messages") {
+		t.Errorf("the page calls a cluster with %d messages empty", before)
+	}
 	policy := admin.RetentionPolicy{Filter: "burst/120", KeepLast: 21}
 	_, err := admin.New(v.client).SetRetention(t.Context(), policy)
 	must.OK(t, err)
