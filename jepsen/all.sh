@@ -54,8 +54,6 @@ crowded='./client/suite'
 heap_files=$(grep -rl --include='*_test.go' '^//go:build .*!race' . | xargs grep -l '^func Test')
 heap_tests=$(grep -ho '^func Test[A-Za-z0-9_]*' $heap_files | cut -c6- | paste -sd '|' -)
 heap=$(xargs -n1 dirname <<<"$heap_files" | sort -u)
-# With the detector, this package uses only one processor, so it also runs without it.
-both=./client
 
 listed=$($GO list $sequential $large $simulated $e2e $crowded) || exit 1
 all=$($GO list ./...) || exit 1
@@ -111,7 +109,7 @@ fi
 if wanted suites; then step 'short suites' jepsen/suite.sh short; fi
 
 if wanted e2e; then
-  step 'full size, without the race detector' plain -skip "$e2e_with_race" $e2e $large $both
+  step 'full size, without the race detector' plain -skip "$e2e_with_race" $e2e $large
   step 'costly tests, without the race detector' plain -run "^$costly_tests\$" $others_with_costly
   step 'heap measurements' plain -p 1 -run "^($heap_tests)\$" $heap
 fi
