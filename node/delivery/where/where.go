@@ -37,10 +37,11 @@ var ErrTooCostly = errors.New("the condition takes too much work for this messag
 
 // environment declares what a predicate can use. It lacks the macros that build lists.
 var environment = sync.OnceValue(func() *cel.Env {
+	headersType := cel.MapType(cel.StringType, cel.StringType)
 	env, err := cel.NewEnv(
 		cel.Variable("topic", cel.StringType),
 		cel.Variable("levels", cel.ListType(cel.StringType)),
-		cel.Variable("headers", cel.MapType(cel.StringType, cel.StringType)),
+		cel.Variable("headers", headersType),
 		cel.Variable("payload", cel.StringType),
 		cel.Variable("json", cel.DynType),
 		cel.Variable("seq", cel.IntType),
@@ -48,6 +49,10 @@ var environment = sync.OnceValue(func() *cel.Env {
 		cel.Variable("publisher", cel.StringType),
 		cel.Function(containerGuard,
 			cel.Overload("container_dyn", []*cel.Type{cel.DynType}, cel.DynType, cel.UnaryBinding(wantContainer))),
+		cel.Function(mentionsFunction,
+			cel.MemberOverload("string_mentions", []*cel.Type{cel.StringType, cel.StringType}, cel.BoolType)),
+		cel.Function(includesFunction,
+			cel.MemberOverload("headers_includes", []*cel.Type{headersType, cel.StringType, cel.StringType}, cel.BoolType)),
 		cel.ClearMacros(),
 		cel.Macros(cel.HasMacro, cel.AllMacro, cel.ExistsMacro),
 		cel.CrossTypeNumericComparisons(true),
@@ -101,7 +106,7 @@ func Compile(text string) (*Predicate, error) {
 	p.input.tally = &p.tally
 	p.program, err = env.Program(checked, cel.CostTracking(&p.tally),
 		cel.OptimizeRegex(p.tally.matcher(shape.patterns)), cel.CustomDecoratorV2(p.tally.payForContains),
-		cel.CustomDecoratorV2(p.tally.strictEquality(ofNames)))
+		cel.CustomDecoratorV2(p.tally.implementShown), cel.CustomDecoratorV2(p.tally.strictEquality(ofNames)))
 	if err != nil {
 		return nil, err
 	}
@@ -219,13 +224,14 @@ func (in *input) decodeHeaders() ref.Val {
 		values[key] = view(value)
 		return true
 	})
-	return headerMap{types.NewStringStringMap(types.DefaultTypeAdapter, values), in.tally}
+	return headerMap{types.NewStringStringMap(types.DefaultTypeAdapter, values), in.tally, in.record}
 }
 
 // headerMap charges for the keys that a predicate looks up, because CEL doesn't count an index as a call.
 type headerMap struct {
 	traits.Mapper
-	tally *tally
+	tally  *tally
+	record message.Record
 }
 
 // Find implements traits.Mapper.

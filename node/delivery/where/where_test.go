@@ -207,6 +207,7 @@ var attacks = func() map[string][2]string {
 		"patterns":   {`json.l.all(a, !payload.matches("(a|aa){10}b"))`, both},
 		"key":        {`json.l.all(a, headers[payload] == "" || true)`, both},
 		"quoting":    {`json.l.all(a, double(payload) == 0.0 || true)`, both},
+		"mentions":   {`json.l.all(a, !payload.mentions("b"))`, both},
 		"substring":  {`payload.contains(json)`, text + strings.Repeat(" ", 500_000)},
 		"escapes":    {`json.l.all(a, json.s != "")`, strings.Replace(both, "aa", `\n`, 1)},
 	}
