@@ -1,6 +1,7 @@
 package scan
 
 import (
+	"math"
 	"slices"
 
 	"chorale/internal/topic"
@@ -194,15 +195,41 @@ func (p *Plan) addTotals(c *Scan, x *part, all blockTotals) (err error) {
 
 // addTopics adds a file's wanted messages and their bytes to the plan. The numbers come from the file's topic index.
 func (p *Plan) addTopics(c *Scan, x *part, trims TrimPoints) error {
-	return c.eachTopic(x, c.q.filters, func(t *format.Topic) error {
+	var expected float64 // rounding for each topic would lose most messages of small topics
+	err := c.eachTopic(x, c.q.filters, func(t *format.Topic) error {
 		from := p.First
 		if trims.Highest > from {
 			from = max(from, trims.Of(t.ID))
 		}
-		p.Messages = p.Messages.Plus(portion(t.Messages, t.First, t.Last, from, p.Last))
+
+		bounds := portion(t.Messages, t.First, t.Last, from, p.Last)
+		p.Messages = p.Messages.Plus(Amount{Low: bounds.Low, High: bounds.High})
+		expected += expectedMessages(t.Messages, t.First, t.Last, from, p.Last)
 		p.Bytes = p.Bytes.Plus(portion(t.Bytes, t.First, t.Last, from, p.Last))
 		return nil
 	})
+
+	p.Messages.Estimate += uint64(math.Round(expected))
+	return err
+}
+
+// expectedMessages estimates how many of a topic's n messages have seqs in [from, to]. Its first and last seq are
+// messages for certain, and only the others are assumed to be spread evenly. So a topic with just the seqs 10 and 1000
+// has one message from 900 on, and not 0.2.
+func expectedMessages(n, first, last, from, to uint64) float64 {
+	switch from, to = max(from, first), min(to, last); {
+	case from > to:
+		return 0
+	case from == first && to == last:
+		return float64(n)
+	}
+
+	var ends uint64 // the range has at most one of them
+	if from == first || to == last {
+		ends = 1
+	}
+	seqsBetween, wantedBetween := max(last-first-1, 1), to-from+1-ends
+	return float64(ends) + float64(n-min(n, 2))*float64(wantedBetween)/float64(seqsBetween)
 }
 
 // portion estimates how many of n messages (or bytes) have seqs in [from, to]. It assumes that they are spread evenly
