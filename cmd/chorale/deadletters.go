@@ -178,11 +178,26 @@ func (d *deadLettersCmd) change(
 	}
 	lost := fmt.Sprintf("%s of %s can't be found any more. If they have expired, keep them longer: see chorale retention",
 		cli.Count(waiting-done.Letters), cli.Plural(waiting, "dead letter"))
-	if cmd.Name() == "retry" && !g.DeadLetters.Retrying { // an earlier retry may have handled them meanwhile
+	if cmd.Name() == "retry" && !handledMeanwhile(cmd.Context(), c, g, done.Letters) {
 		return fmt.Errorf("%s. To stop counting them, run chorale groups dead-letters drop after the retry", lost)
 	}
 	warnIfMissed(cmd, lost)
 	return nil
+}
+
+// handledMeanwhile reports whether an earlier retry can explain why a call has found fewer letters than the group had
+// before. It can't if more of those letters than were found still wait now.
+func handledMeanwhile(ctx context.Context, c *client.Client, before *api.Group, found uint64) bool {
+	if !before.DeadLetters.Retrying {
+		return false
+	}
+
+	now, err := findGroup(ctx, c, before.Name)
+	if err != nil {
+		return false
+	}
+	added := now.DeadLetters.GetTotal() - before.DeadLetters.Total
+	return now.DeadLetters.GetWaiting() <= found+added
 }
 
 // deadLettersText describes the dead letters of a group that has a topic for them.

@@ -2,6 +2,7 @@ package main
 
 import (
 	"context"
+	"regexp"
 	"strings"
 	"testing"
 	"time"
@@ -30,19 +31,50 @@ func (n twinNode) expect(command string, wantCode int, wantText string) {
 func TestRetryOfExpiredLettersFails(t *testing.T) {
 	n := twinNode{t, choraletest.Start(t)}
 	n.fill()
+	n.expireLetters()
+
+	n.expect("groups dead-letters retry failing --id 1 --yes", exitFailure, "use the column ID")
+	n.expect("groups dead-letters retry failing --yes", exitFailure, "1 of 1 dead letter can't be found")
+	if _, output := n.run("groups show failing"); strings.Contains(output, "under way") {
+		t.Errorf("a retry of nothing is under way:\n%s", output)
+	}
+	n.expect("groups dead-letters drop failing --yes", exitOK, "1 of 1 dead letter can't be found")
+	n.expect("groups dead-letters retry failing --yes", exitOK, "0 dead letters")
+}
+
+func TestRetryFailsIfLettersExpireDuringAnEarlierOne(t *testing.T) {
+	n := twinNode{t, choraletest.Start(t)}
+	n.fill()
+	n.expect("groups dead-letters retry failing --yes", exitOK, "will retry 1 dead letter")
+	n.expireLetters()
+
+	n.expect("groups show failing", exitOK, "a retry is under way") // no member runs
+	n.expect("groups dead-letters retry failing --yes", exitFailure, "1 of 1 dead letter can't be found")
+}
+
+// expireLetters waits until retention has deleted the dead letters of the group "failing".
+func (n twinNode) expireLetters() {
 	n.expect("retention set dead/** --age 1s --yes", exitOK, "")
 
-	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+	ctx, cancel := context.WithTimeout(n.t.Context(), time.Minute)
 	defer cancel()
 	wait.Until(ctx, 50*time.Millisecond, func() bool {
 		_, output := n.run("groups dead-letters list failing")
 		return strings.Contains(output, "No dead letter")
 	})
+}
 
-	n.expect("groups dead-letters retry failing --id 1 --yes", exitFailure, "use the column ID")
-	n.expect("groups dead-letters retry failing --yes", exitFailure, "1 of 1 dead letter can't be found")
-	n.expect("groups dead-letters drop failing --yes", exitOK, "1 of 1 dead letter can't be found")
-	n.expect("groups dead-letters retry failing --yes", exitOK, "0 dead letters")
+func TestShortenedLifetimeWarns(t *testing.T) {
+	n := twinNode{t, choraletest.Start(t)}
+	_, output := n.run("tokens create team --admin a/** --ttl 30d")
+	asTeam := " --token " + regexp.MustCompile(`chorale_\w+`).FindString(output)
+
+	n.expect("tokens create long --publish a --ttl 90d"+asTeam, exitOK, "because it can't outlive its parent team")
+	n.expect("tokens rotate long --ttl 90d --yes", exitOK, "because it can't outlive its parent team")
+	if code, output := n.run("tokens create short --publish a --ttl 1d" + asTeam); code != exitOK ||
+		strings.Contains(output, "outlive") {
+		t.Errorf("a token that gets its lifetime: exit code %d:\n%s", code, output)
+	}
 }
 
 func TestWaitForAnErasureFailsWhileGroupsHaveCopies(t *testing.T) {

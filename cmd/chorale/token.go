@@ -176,6 +176,8 @@ func (t *tokenCmd) create(cmd *cobra.Command, c *client.Client, args []string) e
 	if err != nil {
 		return maybeChanged(err)
 	}
+
+	defer warnIfShortened(cmd, c, args[0], t.options.TTL)
 	return t.printSecret(cmd, args[0], secret)
 }
 
@@ -204,7 +206,30 @@ func (t *tokenCmd) rotate(cmd *cobra.Command, c *client.Client, args []string) e
 	if err != nil {
 		return maybeChanged(err)
 	}
+
+	defer warnIfShortened(cmd, c, args[0], t.renewal.TTL)
 	return t.printSecret(cmd, args[0], secret)
+}
+
+// warnIfShortened tells the real expiry of a token that has asked for a lifetime, if it has got its parent's instead.
+// Call it after printing the secret, which must not wait for another call.
+func warnIfShortened(cmd *cobra.Command, c *client.Client, name string, ttl time.Duration) {
+	if ttl == 0 {
+		return
+	}
+
+	list, _ := admin.New(c).Tokens(cmd.Context()) // the change has worked, so an error isn't the command's
+	byName := map[string]*api.Token{}
+	for _, token := range list.GetTokens() {
+		byName[token.Name] = token
+	}
+
+	token := byName[name]
+	end := api.Time(token.GetExpireTime())
+	if token != nil && end.Equal(api.Time(byName[token.Parent].GetExpireTime())) {
+		warnIfMissed(cmd, fmt.Sprintf("token %s expires at %s, because it can't outlive its parent %s",
+			name, end.Format(time.DateTime), token.Parent))
+	}
 }
 
 // printSecret prints only the secret to stdout, so that scripts can capture it.

@@ -300,8 +300,9 @@ func (b Mailbox) Select(ctx context.Context, q *api.DeadLettersRequest) (Selecti
 
 	n, err := b.count(ctx, q.Id-1, q.Id)
 	if err == nil && n == 0 {
-		err = fmt.Errorf("%w with the ID %d waits in %s: use the column ID of chorale groups dead-letters list, "+
-			"and not SEQ, which is the seq of the original message", ErrNoLetter, q.Id, q.Group)
+		err = fmt.Errorf("%w with the ID %d waits in %s: it may have been retried or dropped, or have expired. "+
+			"In chorale groups dead-letters list, use the column ID, and not SEQ, which is the seq of the original message",
+			ErrNoLetter, q.Id, q.Group)
 	}
 	return Selection{Seq: q.Id, Only: true}, n, err
 }
@@ -316,7 +317,7 @@ func (b Mailbox) Retry(ctx context.Context, selected Selection) error {
 		return err
 	}
 	closed, err := b.beforeOldest(ctx, selected.Seq)
-	if err != nil {
+	if noneLeft := closed.Seq == 0; err != nil || noneLeft { // only a member could end a retry of nothing
 		return err
 	}
 

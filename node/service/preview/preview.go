@@ -114,7 +114,7 @@ func (v *Preview) AddRemoval(ctx context.Context, r Removal, survey *lag.Survey,
 			return err
 		}
 		p := v.group(name)
-		a.addUnread(limited, p, lag.GroupOf(g, slots), "hasn't handled %s of them")
+		a.addUnread(limited, p, lag.GroupOf(g, slots), "hasn't handled %s of the messages that would be deleted")
 		a.addLetters(limited, p, g)
 	}
 
