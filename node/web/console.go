@@ -20,6 +20,7 @@ const maxListed = 1000
 const maxAreas = 500
 
 func (x *exchange) whoami() error {
+	x.w.Header().Set(sessionHeader, sessionTag(x.r))
 	return x.replyObject(unary(x, service.GetCaller, &api.GetCallerRequest{}))
 }
 

@@ -2,6 +2,8 @@ package web
 
 import (
 	"context"
+	"crypto/sha256"
+	"encoding/hex"
 	"net/http"
 	"time"
 
@@ -33,6 +35,30 @@ func (x *exchange) cookie(name, value string) *http.Cookie {
 	return c
 }
 
+// sessionHeader lets a page make sure that it still has the session with which it began. A browser has one cookie for
+// all ports of a host, so a sign-in at another node can give a page other rights without its knowledge. GET /v1/session
+// answers with this header, and a request that sends it back is refused if the cookie has changed.
+const sessionHeader = "Chorale-Session"
+
+// sessionTag identifies the request's cookie, or its absence, without revealing the secret to scripts.
+func sessionTag(r *http.Request) string {
+	secret := ""
+	if cookie, err := r.Cookie(cookieName); err == nil {
+		secret = cookie.Value
+	}
+	sum := sha256.Sum256([]byte(sessionHeader + secret))
+	return hex.EncodeToString(sum[:8])
+}
+
+// checkSession refuses a request that expects another session than its cookie has.
+func (x *exchange) checkSession() error {
+	if expected := x.r.Header.Get(sessionHeader); expected == "" || expected == sessionTag(x.r) {
+		return nil
+	}
+	return refuse(http.StatusUnauthorized, "SESSION_CHANGED",
+		"nothing was done, because another page of this browser has signed in or out: check whose rights you have now")
+}
+
 // decodeSecrets reads a body that has secrets. It reports whether the body is well-formed, because the decoder's error
 // could quote them.
 func (x *exchange) decodeSecrets(into any) (ok bool, err error) {
@@ -44,8 +70,10 @@ func (x *exchange) signIn() error {
 	var in struct{ Token string }
 	if ok, err := x.decodeSecrets(&in); err != nil {
 		return err
-	} else if !ok || in.Token == "" || x.cookie(cookieName, in.Token).Valid() != nil {
+	} else if !ok || in.Token == "" {
 		return invalid(`the body has no usable token: send {"token":"SECRET"}`)
+	} else if x.cookie(cookieName, in.Token).Valid() != nil {
+		return invalid("this isn't a token, because it has characters that no token has: copy the secret again")
 	}
 	return x.beginSession(in.Token, &service.SignInRequest{})
 }

@@ -81,9 +81,28 @@ func TestSessionCookie(t *testing.T) {
 	s.want("DELETE /v1/session", "204...Max-Age=0", cookie, "Authorization: Bearer "+secret)
 	s.want("GET /v1/session", "401...has ended", cookie)
 	s.want("DELETE /v1/session", "204", cookie)
+	s.want(`POST /v1/session {"token":"ä"}`, "400...characters that no token has")
 	s.want("GET /v1/login", `200..."issuer":""`)
 	s.want(`POST /v1/login {"redirect_uri":"https://a.example/"}`, "404...--oidc-issuer")
 	s.want("GET /v1/session", "401...--oidc-issuer", "Authorization: Bearer a.b.c")
+}
+
+func TestPageKeepsItsSession(t *testing.T) {
+	s := newSite(t, newNode(t), false)
+	signIn := func(name string) (cookie string) {
+		secret := regexp.MustCompile(`chorale_\w+`).FindString(s.want("POST /v1/tokens/"+name+"?publish=a", "201"))
+		cookie, _ = s.cookieFrom(`POST /v1/session {"token":"`+secret+`"}`, "204")
+		return cookie
+	}
+	first, second := signIn("first"), signIn("second")
+
+	r := s.open("GET /v1/session", first)
+	expectsFirst := sessionHeader + ": " + r.Header.Get(sessionHeader)
+	s.finish(r, "200")
+
+	s.want("POST /v1/messages/a x", "401...SESSION_CHANGED", second, expectsFirst)
+	s.want("POST /v1/messages/a x", "401...SESSION_CHANGED", expectsFirst)
+	s.want("POST /v1/messages/a x", `200..."seq"`, first, expectsFirst)
 }
 
 func TestLogin(t *testing.T) {

@@ -167,6 +167,9 @@ func (x *exchange) dispatch() error {
 // position. A request then costs the node little unless its caller may use the route, whatever the handler does.
 func (x *exchange) serve(r route, placeholder, name string) error {
 	if r.call != public {
+		if err := x.checkSession(); err != nil {
+			return err
+		}
 		if err := x.authenticate(r.call); err != nil {
 			return x.refuseCaller(r, err)
 		}
