@@ -402,7 +402,7 @@ func (v visit) tenant(t *testing.T) {
 	if _, err := admin.New(v.client).RevokeToken(t.Context(), "shop"); err != nil {
 		t.Fatal(err)
 	}
-	v.see("main", "Sign in...Your session has ended")
+	v.see("main", "Sign in...revoked")
 	v.signIn(v.operator)
 	v.see("#caller", "ops")
 }

@@ -16,6 +16,13 @@ export const node = {
   heard: Date.now()
 };
 
+// session is the node's tag for the session whose name this tab shows. The node refuses a request with that tag if the
+// browser's cookie has changed since; see sessionHeader in node/web/signin.go.
+const sessionHeader = "Chorale-Session";
+let session = null;
+
+const isAboutSession = (path) => path === "session" || path === "login";
+
 const noAnswer = () => Object.assign(new Error(`${node.name} doesn't answer`), {unanswered: true, retry: true});
 
 // send yields the text of a response as it arrives.
@@ -32,10 +39,18 @@ async function* send(method, path, parameters, {signal, body}) {
     }
   }
 
-  const options = {method, body, signal: AbortSignal.any([giveUp.signal, signal].filter(Boolean))};
+  const sentFor = isAboutSession(path) ? null : session;
+  const headers = sentFor ? {[sessionHeader]: sentFor} : {};
+  const options = {method, body, headers, signal: AbortSignal.any([giveUp.signal, signal].filter(Boolean))};
   const response = await receive(fetch(`v1/${path}${query(parameters)}`, options));
-  if (!response.ok) throw await refusal(path, response.status, await receive(response.text()));
+  if (!response.ok) {
+    const error = refusal(response.status, await receive(response.text()));
+    if (error.status === 401 && !isAboutSession(path) && sentFor === session)
+      dispatchEvent(new CustomEvent("sessionlost", {detail: error}));
+    throw error;
+  }
 
+  if (path === "session" && method === "GET") session = response.headers.get(sessionHeader);
   node.heard = Date.now();
   const reader = response.body?.pipeThrough(new TextDecoderStream()).getReader();
   try {
@@ -45,8 +60,7 @@ async function* send(method, path, parameters, {signal, body}) {
   }
 }
 
-function refusal(path, status, text) {
-  if (status === 401 && path !== "session" && path !== "login") dispatchEvent(new Event("signedout"));
+function refusal(status, text) {
   try {
     const problem = JSON.parse(text);
     node.heard = Date.now();

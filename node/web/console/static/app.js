@@ -62,5 +62,16 @@ function route() {
   shown = subject;
 }
 
+// A button often gives its place to another, as "Read more" does to "Stop". A double click or a held key must not press
+// that one.
+function ignoreRepeat(event) {
+  const secondClick = event.detail > 1 && event.target.matches("button");
+  const heldEnter = event.repeat && event.key === "Enter" && !event.target.matches("textarea");
+  if (!secondClick && !heldEnter) return;
+  event.preventDefault();
+  event.stopPropagation();
+}
+
+for (const type of ["click", "keydown"]) addEventListener(type, ignoreRepeat, {capture: true});
 addEventListener("hashchange", route);
 manageSession({show, route});

@@ -11,7 +11,8 @@ const isNotice = (item) => item.matches?.(".notice");
 const mayHaveWorked = ({unanswered, status}) => unanswered || (status >= 500 && status !== 503);
 
 // runChange calls run, which makes a change and resolves to a text or a notice. It returns a notice in any case, and
-// "made" is false only if the change surely wasn't made.
+// "made" is false only if the change surely wasn't made. A text becomes green, so a change that has done nothing, or
+// less than its preview has promised, must resolve to a warning.
 export async function runChange(run) {
   const stay = (event) => event.preventDefault(); // a reload would lose the report, which can have a secret
   addEventListener("beforeunload", stay);
@@ -102,19 +103,10 @@ export async function confirmChange({title, action, preview, typed, stoppable, d
     dialog.remove();
   }
 
-  // The buttons change after a confirmation. A double click or a held key must not press the next one.
-  const ignoreRepeat = (event) => {
-    if (!event.repeat && !(event.detail > 1)) return;
-    if (event.key ? event.key !== "Enter" : !event.target.matches("button")) return;
-    event.preventDefault();
-    event.stopPropagation();
-  };
-
   const oncancel = (event) => void (running && event.preventDefault());
   const dialog = h("dialog", {"aria-labelledby": "question", onclose, oncancel},
     h("form.stack", {onsubmit}, h("h2", {id: "question"}, title), h("div.stack", {role: "status"}, body, state),
       h("div.buttons", no, yes)));
-  for (const type of ["click", "keydown"]) dialog.addEventListener(type, ignoreRepeat, {capture: true});
   // The dialog is outside the page, so that an outcome survives the browser's Back button. A mere preview doesn't.
   addEventListener("hashchange", () => yes.isConnected && !running && dialog.close(), {signal: closed.signal});
   document.body.append(dialog);
@@ -129,6 +121,9 @@ export async function confirmChange({title, action, preview, typed, stoppable, d
 // impactNotice names the groups and backups that a change would affect.
 export const impactNotice = (impacts) => impacts.length > 0 &&
   notice("warn", h("strong", "This can do harm"), impacts.map(({text}) => h("div", `${capital(text)}.`)));
+
+// reasonOf returns the node's reason for a refusal, as a sentence without its full stop.
+export const reasonOf = (error) => failure(error).textContent;
 
 // missNotice shows the node's warning that a request has probably missed its target.
 export const missNotice = (warning) => warning && notice("warn", `${capital(warning)}.`);

@@ -50,11 +50,8 @@ function askToDelete({filter, erase, forgotten}) {
     const {seq, topics, messages, bytes: size, examples, impacts, warning, refusal, dead_letter_topics: letters} =
       await get("deletions/preview", {filter, impacts: true, erase: Boolean(erase) || null});
     if (topics === 0 && !erase && !impacts?.length)
-      throw new Error("no topic matches this filter. To delete a subtree, end the filter with /**");
-    if (refusal && !forgotten) {
-      throw new Error(`${warning}. If the topics were deleted or have expired so long ago that the cluster has ` +
-        "forgotten their names, choose “Even of forgotten topics”");
-    }
+      throw new Error(warning || "the topics that match this filter are deleted already, or have expired");
+    if (refusal && !forgotten) throw new Error(`${refusal}. Here, that option is “Even of forgotten topics”`);
     const request = {filter, unless_deleted_since: seq, erase: erase && true, forgotten: erase && forgotten && true};
 
     const page = topics > examples.length ? await get("topics", {filter}) : {topics: examples.map((name) => ({name}))};
@@ -75,7 +72,7 @@ function askToDelete({filter, erase, forgotten}) {
       ],
       basis: [topics, page.topics.map(({name}) => name)],
       drift: "If more matching topics appear before you confirm, they are deleted too.",
-      run: () => post("deletions", request).then(outcome),
+      run: () => post("deletions", request).then((answer) => outcome(answer, topics)),
     };
   }
   confirmChange({
@@ -86,11 +83,20 @@ function askToDelete({filter, erase, forgotten}) {
   });
 }
 
-function outcome({topics, erasure, warning}) {
+// outcome compares the node's answer with the number of topics in the preview.
+function outcome({topics, erasure, warning}, previewed) {
   const progress = erasure ? ` This is erasure ${erasure}. The list on this page shows when it is done.` : "";
-  const deleted = topics > 0 || !warning ? `Deleted ${plural(topics, "topic")}` : "Nothing was deleted";
-  return warning ? notice("warn", `${deleted}${topics > 0 ? ", but" : ", because"} ${warning}.${progress}`)
-                 : `${deleted}.${progress}`;
+  if (topics === 0 && previewed > 0) {
+    return notice("warn", h("strong", "Nothing was deleted"),
+      " The topics of the preview were deleted before you confirmed. Any that were written again since then are " +
+        "still readable: preview the deletion again.",
+      warning && ` The node says: ${warning}.`, progress);
+  }
+
+  const deleted = topics > 0 ? `Deleted ${plural(topics, "topic")}` : "No topic was deleted";
+  if (warning) return notice("warn", `${deleted}${topics > 0 ? ", but" : ", because"} ${warning}.${progress}`);
+  return topics > 0 || erasure ? `${deleted}.${progress}`
+                               : notice("warn", `${deleted}. The groups that handle deletions get its event.`);
 }
 
 const minute = (time) => timestamp(time).slice(0, 16);
@@ -164,6 +170,7 @@ function askToBegin() {
         "It rewrites the data files that have their messages. Each batch does that again, so frequent " +
           "batches cost more.",
       ],
+      basis: waiting.first,
       run: () => post("erasures/begin").then(() => "The batch begins."),
     };
   }

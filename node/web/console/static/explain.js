@@ -60,14 +60,15 @@ const span = (parts) => sum(parts, (p) => p.last_seq - p.first_seq + 1);
 
 // group draws the parts of one kind. Its width grows with its share of the stream.
 function group(kind, parts, share) {
-  const [title, meaning] = kinds[kind], messages = sum(parts, (p) => p.messages.estimate),
-                files = sum(parts, (p) => p.files);
+  const [title, meaning] = kinds[kind];
+  const files = sum(parts, (p) => p.files);
+  const [low, estimate, high] = ["low", "estimate", "high"].map((key) => sum(parts, (p) => p.messages[key]));
   const fromDisk = sum(parts, (p) => p.read_bytes);
   const step = Math.ceil(parts.length / mostRanges),
         runs = [...Map.groupBy(parts, (_, i) => Math.floor(i / step)).values()];
   return h("div.source", {style: {"--share": share}}, h("h3", title), soft(meaning),
-    h("div.ranges", files > 0 ? runs.map(squares) : meter(messages / span(parts))),
-    h("span", h("strong", count(messages)), ` of ${plural(span(parts), "message")}`),
+    h("div.ranges", files > 0 ? runs.map(squares) : meter(estimate / span(parts))),
+    h("span", h("strong", about({low, estimate, high}, count)), ` of ${plural(span(parts), "message")}`),
     files > 0 &&
       soft(`${count(sum(parts, (p) => p.files_read))} of ${plural(files, "file")} ` +
         `read${fromDisk > 0 ? `, ${bytes(fromDisk)} from disk` : ""}`),

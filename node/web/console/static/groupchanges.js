@@ -1,7 +1,7 @@
 // The changes that an operator can make to a consumer group: skip, seek and delete.
 
 import {get, parse, post, remove} from "./api.js";
-import {confirmChange, removalNotice, removed} from "./confirm.js";
+import {confirmChange, missNotice, reasonOf, removalNotice, removed} from "./confirm.js";
 import {card, field, form, h, notice, textInput} from "./dom.js";
 import {plural, timestamp} from "./format.js";
 import {messages, waits} from "./lag.js";
@@ -48,28 +48,40 @@ function askToSkip(name, {skipped, keep}) {
       post(path, {seq: skip.seq, gap, part: skip.part, dead_letter: kept || null}).then(report);
     if (skip.part === "batch") {
       const repeats = "Nothing is skipped yet. The group repeats the batch one message at a time, to find the bad one.";
-      return {effects: [h("strong", repeats), `Reason: ${reason}`], run: run(() => repeats)};
+      return {effects: [h("strong", repeats), `Reason: ${reason}`], run: run(() => notice("warn", repeats))};
     }
 
     const what = gap ? `the missing messages up to #${skip.gap_through}` : `#${skip.seq}${topic && ` of ${topic}`}`;
-    const fate = duplicate ? `The group has already skipped ${what}.`
-      : kept ? `The group will skip ${what}, and keep it as a dead letter below ${root}. You can retry it later.`
-             : `The group will never handle ${what}.`;
+    const repeated = `nothing changes, because the group has already skipped ${what}`;
+    if (duplicate) throw new Error(repeated);
+
+    const fate = kept
+      ? `The group will skip ${what}, and keep it as a dead letter below ${root}. You can retry it later.`
+      : `The group will never handle ${what}.`;
+    const report = ({duplicate, dead_letter_topic}) => duplicate
+      ? missNotice(repeated)
+      : `The group continues without ${what}.${dead_letter_topic ? " It is a dead letter now." : ""}`;
     return {
       effects: [
+        keep && !kept && !gap && await whyNoLetter(path, skip.seq),
         h("strong", fate),
-        keep && !kept && !gap && !duplicate &&
-          "It can't become a dead letter: that needs a message, and a group with a dead-letter topic.",
         reason && `Reason: ${reason}`,
         "Nothing else is skipped, and no output is repeated.",
       ],
       basis: gap ? skip.gap_through : undefined,
       drift: "Retention is still deleting messages. The group also skips those that expire before you confirm.",
-      run: run(({dead_letter_topic}) =>
-                 `The group continues without ${what}.${dead_letter_topic ? " It is a dead letter now." : ""}`),
+      run: run(report),
     };
   }
   confirmChange({title: `Skip: ${name}`, action: "Skip", typed: "skip", preview});
+}
+
+// whyNoLetter asks the node for a skip that keeps the message, and returns its refusal as a notice.
+async function whyNoLetter(path, seq) {
+  const error = await get(path, {seq, dead_letter: true}).then(() => null, (error) => error);
+  if (!error) throw new Error("the group has changed during the preview: try again");
+  if (error.retry) throw error;
+  return notice("warn", h("strong", "It can't become a dead letter"), ` ${reasonOf(error)}.`);
 }
 
 // fixedStart turns a start that moves with the clock or the stream into one that stays where the preview has it.

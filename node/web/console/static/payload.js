@@ -1,7 +1,7 @@
 // Views of one message.
 
 import {download, h, link, soft, update} from "./dom.js";
-import {bytes, count} from "./format.js";
+import {bytes, plural} from "./format.js";
 
 // A view shows at most this many characters or bytes. The download contains the whole payload.
 const mostShown = 100_000;
@@ -9,10 +9,14 @@ const mostShown = 100_000;
 const decode = (text, base64) =>
   (base64 ? Uint8Array.from(atob(base64), (c) => c.charCodeAt(0)) : new TextEncoder().encode(text ?? ""));
 
+// legible writes control characters as JSON does, because a browser draws them as boxes, or not at all.
+const legible = (text) =>
+  text.replace(/[^\P{Cc}\t\n\r]/gu, (control) => `\\u${control.charCodeAt(0).toString(16).padStart(4, "0")}`);
+
 // preview returns the beginning of a payload, for a list.
 export function preview({payload, payload_base64}) {
   if (payload_base64) return soft(`${bytes(atob(payload_base64).length)} of binary data`);
-  return payload.slice(0, 200) || soft("empty");
+  return legible(payload.slice(0, 200)) || soft("empty");
 }
 
 // messageView shows the headers of a message, and its payload in the forms that fit it.
@@ -20,24 +24,25 @@ export function messageView(message) {
   const {payload, payload_base64, headers = [], prev, topic} = message, raw = decode(payload, payload_base64);
   const views = [
     isJSON(payload) && ["JSON", () => indentJSON(payload)],
-    !payload_base64 && ["Text", () => payload.slice(0, mostShown)],
+    !payload_base64 && ["Text", () => legible(payload.slice(0, mostShown))],
     ["Hex", () => hexDump(raw.subarray(0, mostShown))],
   ].filter(Boolean);
-  const output = h("pre.payload", {tabindex: 0}), tabs = h("span.tabs");
+  const output = h("pre.payload", {tabindex: 0}), tabs = h("span.tabs"), size = soft();
   const choose = (chosen) => {
     output.replaceChildren(h("code", chosen[1]()));
+    const [length, unit] = chosen[0] === "Hex" ? [raw.length, "byte"] : [payload.length, "character"];
+    update(size, bytes(raw.length), length > mostShown && `, of which the first ${plural(mostShown, unit)} are shown`);
     update(tabs,
       views.map(
         (view) => h("button", {"aria-pressed": String(view === chosen), onclick: () => choose(view)}, view[0])));
   };
   choose(views[0]);
-  const header = (text, base64) => (base64 ? soft(`base64 ${base64}`) : text);
+  const header = (text, base64) => (base64 ? soft(`base64 ${base64}`) : legible(text ?? ""));
   return h("div.message",
     headers.length > 0 &&
       h("dl.headers",
         headers.map((x) => [h("dt", header(x.key, x.key_base64)), h("dd", header(x.value, x.value_base64))])),
-    h("div.toolbar", tabs,
-      soft(bytes(raw.length), raw.length > mostShown && `, of which ${count(mostShown)} are shown`),
+    h("div.toolbar", tabs, size,
       h("button", { onclick: () => download(raw, `message-${message.seq}`) }, "Download")),
     output,
     h("p.about",

@@ -7,14 +7,16 @@ import {capital} from "./format.js";
 // A string of JSON is also a string of CEL.
 const quote = JSON.stringify;
 
-// contains returns the condition that a variable has a text, ignoring case.
-export const contains = (variable, text) =>
-  `${variable}.matches(${quote(`(?i)${text.replace(/[\\^$.*+?()[\]{}|]/g, "\\$&")}`)})`;
+// contains returns the condition that a variable has a text, as the console would show it, in any case.
+export const contains = (variable, text) => `${variable}.mentions(${quote(text)})`;
 
+// hasHeader accepts KEY, KEY=VALUE and KEY: VALUE, with or without spaces. Keys and values can have these signs too, so
+// the condition allows each reading of the text.
 function hasHeader(text) {
-  const [, key, value] = text.match(/^([^=]*)(?:=(.*))?$/s);
-  const present = `${quote(key)} in headers`;
-  return value === undefined ? present : `${present} && headers[${quote(key)}] == ${quote(value)}`;
+  const forms = [/^(.*?)=(.*)$/s, /^(.*?)\s*=\s*(.*)$/s, /^(.*?)\s*:\s*(.*)$/s, /^(.*?):?\s+(.*)$/s];
+  const pairs = forms.map((form) => text.match(form)).filter(Boolean);
+  const readings = pairs.map(([, key, value]) => `headers.includes(${quote(key)}, ${quote(value)})`);
+  return [`${quote(text)} in headers`, ...new Set(readings)].join(" || ");
 }
 
 const kinds = {

@@ -1,4 +1,5 @@
-// Signing in and out. All tabs of a browser share one session, so they tell each other when it changes.
+// Signing in and out. All tabs with one host name share a session. Those with the same port tell each other when it
+// changes, and the others learn it from their next request.
 
 import {get, node, post, remove, sleep} from "./api.js";
 import {failure, field, form, h, nameInput, notice, soft, update} from "./dom.js";
@@ -17,8 +18,23 @@ let session = new AbortController(), show, route;
 export function manageSession(pages) {
   ({show, route} = pages);
   otherTabs.onmessage = start;
-  addEventListener("signedout", () => caller && showSignIn(new Error("your session has ended: sign in again")));
+  addEventListener("sessionlost", ({detail: error}) => caller && recover(error));
   finishLogin().then((loggedIn) => (loggedIn ? startEverywhere() : start()), showSignIn);
+}
+
+// recover handles a request that the node has refused because of its session.
+async function recover(error) {
+  if (error.code !== "SESSION_CHANGED") return showSignIn(error);
+
+  const interrupted = document.querySelector("dialog");
+  await start();
+  if (caller) sayInHeader("warn", "Another tab has signed in.", interrupted && " Your open dialog was closed.");
+}
+
+function sayInHeader(tone, title, ...text) {
+  const header = document.getElementById("caller");
+  header.querySelector(".notice")?.remove();
+  header.prepend(notice(tone, h("strong", title), text));
 }
 
 function startEverywhere() {
@@ -74,11 +90,7 @@ function describe({name, certificate, person, rights: {admin, publish, subscribe
 
 // signOut needs the node, because a script can't delete the cookie.
 async function signOut() {
-  const header = document.getElementById("caller");
-  const say = (tone, ...text) => {
-    header.querySelector(".notice")?.remove();
-    if (caller) header.prepend(notice(tone, h("strong", "You are still signed in"), text));
-  };
+  const say = (tone, text) => caller && sayInHeader(tone, "You are still signed in", text);
   const slow = setTimeout(() => say("warn", ` until ${node.name} answers.`), 1000);
   const error = await remove("session").then(() => null, (error) => error);
   clearTimeout(slow);
@@ -98,7 +110,8 @@ async function showSignIn(error) {
   if (signal.aborted) return;
 
   const trouble = h("div", error && failure(error)), report = (error) => update(trouble, failure(error));
-  const signIn = ({token}) => post("session", {}, {token}).then(startEverywhere, report);
+  const signIn = ({token}) => (token ? post("session", {}, {token}).then(startEverywhere, report)
+                                     : report(new Error("the field has only spaces: paste the secret of a token")));
   show("Sign in",
     () => h("section.card.narrow",
       issuer &&
@@ -111,5 +124,7 @@ async function showSignIn(error) {
       form(signIn,
         field("Token", nameInput("token", "", "chorale_…", {type: "password", required: true, autofocus: !issuer})),
         h(issuer ? "button" : "button.primary", "Sign in")),
-      trouble));
+      trouble,
+      h("p.about", `Signing in or out applies to all tabs that show ${location.hostname}, on any port. `,
+        "Under another host name, you have a separate session.")));
 }

@@ -131,6 +131,23 @@ function parseFilters(text) {
   });
 }
 
+// expiry says when a token with a new lifetime in seconds expires. The node shortens that to the expiry of its parent,
+// which is one of the named tokens. A user with several groups has several.
+async function expiry(seconds, parentNames) {
+  const {tokens} = await get("tokens");
+  const wanted = seconds ? Date.now() + 1000 * seconds : Infinity;
+  const [sooner] =
+    tokens.filter(({name, expire_time}) => parentNames.includes(name) && Date.parse(expire_time) < wanted)
+      .sort((a, b) => Date.parse(a.expire_time) - Date.parse(b.expire_time));
+  const minute = (time) => timestamp(time).slice(0, 16);
+  if (!sooner)
+    return seconds ? `It expires after ${exactDuration(seconds)}, at ${minute(wanted)}.` : "It never expires.";
+
+  const verb = parentNames.length > 1 ? "may expire" : "expires";
+  const real = `It ${verb} at ${minute(sooner.expire_time)}, together with its parent ${sooner.name}.`;
+  return seconds ? notice("warn", h("strong", "It can't outlive its parent"), ` ${real}`) : real;
+}
+
 function askToCreate({name, ttl, kind, group = "", operate, ...lists}, caller) {
   const certificate = kind === "certificate", path = `tokens/${encodeURIComponent(name)}`;
   async function preview() {
@@ -153,7 +170,7 @@ function askToCreate({name, ttl, kind, group = "", operate, ...lists}, caller) {
         operate && "It may change members and settings. That right neither reads nor deletes messages.",
         certificate && `It applies to client certificates with the common name ${name}.`,
         group && `It applies to all members of the group ${group}.`,
-        ttl ? `It expires after ${exactDuration(seconds)}.` : !caller.name && "It never expires.",
+        await expiry(seconds, caller.tokens),
         caller.person
           ? "It stops working when the token of your group expires or is revoked, but not when you leave that group."
           : caller.name && `It stops working when your token, ${caller.name}, expires or is revoked.`,
@@ -200,10 +217,11 @@ function askToRenew({renewed: name, grace, lifetime: ttl}) {
     const seconds = ttl && await parse("duration", ttl, "New lifetime");
     const request = {grace: `${graceSeconds}s`, ttl: ttl && `${seconds}s`};
     await post(path, {...request, dry_run: true});
+    const parent = (await get("tokens")).tokens.find((token) => token.name === name)?.parent;
     return {
       effects: [
         `It gets a new secret. The old one stops working after ${exactDuration(graceSeconds)}, or when it expires.`,
-        ttl && `The token expires after ${exactDuration(seconds)}, or with its parent.`,
+        ttl && await expiry(seconds, [parent]),
         "Its rights, its quota, its producers and its descendants stay.",
       ],
       basis: (await family(name)).get(name),

@@ -122,7 +122,7 @@ function entries(tree, {prefix, search, order, here}) {
   const more = shown < mostEntries ? h("a", {href: here({limit: Math.min(4 * shown, mostEntries)})}, "Show more")
                                    : "Search to find the others.";
   return card(search ? `Topics with “${search}”` : "This level",
-    "Retention doesn't lower these totals, so less may be kept. Growth is the average of the last " +
-      `${duration(tree.window_seconds)}.`,
+    "A topic counts with all that was published to it, so less may be kept. It drops out of these totals when its " +
+      `last message has expired or was deleted. Growth is the average of the last ${duration(tree.window_seconds)}.`,
     list, shown < tree.entry_count && h("p.about", `${count(shown)} of ${count(tree.entry_count)}. `, more));
 }
