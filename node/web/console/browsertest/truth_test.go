@@ -2,6 +2,7 @@ package browsertest
 
 import (
 	"fmt"
+	"net/url"
 	"strings"
 	"testing"
 	"time"
@@ -104,7 +105,11 @@ func (v visit) searchWhatIsShown(t *testing.T) {
 		{"header", "type = paid", paid},
 		{"header", "ce:id: x=y", paid},
 	} {
-		v.open("messages", "filter", "shown/**", "from", "first", "by", c.by, "search", c.text)
+		page := url.Values{"filter": {"shown/**"}, "from": {"first"}, "by": {c.by}, "search": {c.text}}
+		v.MustEval(`(hash) => new Promise((resolve) => {
+			addEventListener("hashchange", () => resolve(), {once: true});
+			location.hash = hash;
+		})`, "messages?"+page.Encode()) // this is much quicker than loading the console again
 		v.see("main", "That is all for now")
 		v.seeColumn("preview", c.want)
 	}
