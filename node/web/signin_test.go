@@ -102,7 +102,7 @@ func TestPageKeepsItsSession(t *testing.T) {
 
 	s.want("POST /v1/messages/a x", "401...SESSION_CHANGED", second, expectsFirst)
 	s.want("POST /v1/messages/a x", "401...SESSION_CHANGED", expectsFirst)
-	s.want("POST /v1/messages/a x", `200..."seq"`, first, expectsFirst)
+	s.want("POST /v1/messages/a x", `201..."seq"`, first, expectsFirst)
 }
 
 func TestLogin(t *testing.T) {
