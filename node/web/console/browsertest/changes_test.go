@@ -218,7 +218,7 @@ func (v visit) previewedDeletion(t *testing.T) {
 	v.open("operate", "part", "deletion")
 	v.click("Erase the bytes")
 	v.fill("Filter", "costumers/420/**")
-	v.ask("Preview", "No topic matches...Even of forgotten topics")
+	v.ask("Preview", "because no topic matches...Even of forgotten topics")
 	v.click("Cancel")
 	v.fill("Filter", " customers/420/**")
 	v.ask("Preview", "This deletes 25 topics...customers/420/00...customers/420/24")
