@@ -7,6 +7,7 @@ import (
 	"strings"
 	"testing"
 
+	"chorale/internal/message"
 	"chorale/raftfsm/members"
 	"chorale/raftfsm/snapshotfile"
 
@@ -75,6 +76,19 @@ func TestUndecodableEntry(t *testing.T) {
 	stops(Encode(members.Change{Op: 99, ID: "n1"}), malformedAdvice)
 	stops(bytes.Replace(Encode(CancelJob{Index: 1}), []byte(":1"), []byte(`:"1"`), 1), malformedAdvice)
 	stops(bytes.Replace(publish, []byte("one"), []byte("two"), 1), malformedAdvice)
+}
+
+// TestInvalidTopicHalts applies a batch whose checksums are right, but whose second topic has an invalid name.
+func TestInvalidTopicHalts(t *testing.T) {
+	var b message.Builder
+	b.Add(0, message.Entry{Topic: "a"})
+	b.Add(0, message.Entry{Topic: "not//valid"})
+
+	f := newFixture(t, 1000)
+	r := f.apply(EncodePublish(sampleClock, [][]byte{b.Encode(nil, message.ProducerID{})}))
+	if !errors.Is(r.Err, ErrCorrupt) || f.fsm.End() != 0 {
+		t.Errorf("got %v and %d messages, want ErrCorrupt and none", r.Err, f.fsm.End())
+	}
 }
 
 // emptySnapshot returns a snapshot without topics, producers and messages. It calls more before the last frame.
