@@ -195,6 +195,10 @@ func (c *Cluster) Leader(ctx context.Context) (*Node, error) {
 // Build compiles chorale and passes ldflags to the linker. It uses the same flags as `make build`, to
 // share the build cache.
 func Build(binary, ldflags string) error {
+	if err := os.MkdirAll(filepath.Dir(binary), 0o755); err != nil {
+		return fmt.Errorf("build chorale: %w", err)
+	}
+
 	// Concurrent go commands would each compile the same packages. With the lock, only the first one does.
 	lock := flock.New(filepath.Join(os.TempDir(), fmt.Sprintf("chorale-build-%d.lock", os.Getuid())))
 	if err := lock.Lock(); err != nil {
