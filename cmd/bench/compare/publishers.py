@@ -9,6 +9,7 @@ own client. The program prints a line when it has warmed up, and then its result
 import asyncio
 import contextlib
 import json
+import logging
 import ssl
 import sys
 import time
@@ -33,6 +34,7 @@ async def connect_to_chorale(clients: contextlib.AsyncExitStack) -> Publish:
 
 
 async def connect_to_nats(clients: contextlib.AsyncExitStack) -> Publish:
+    logging.getLogger("asyncio").setLevel(logging.ERROR)  # closing a client of nats-py causes a harmless warning
     options = TASK["options"]
     tls = ssl.create_default_context(cafile=options["tls_ca"])
     client = await nats.connect(TASK["address"], tls=tls, token=options["token"])
