@@ -16,8 +16,9 @@ import time
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 
-import chorale.aio
 import nats
+
+import chorale.aio
 
 type Publish = Callable[[str, bytes], Awaitable[object]]
 
