@@ -46,7 +46,7 @@ func (tl *tally) mentions(args ...ref.Val) ref.Val {
 	}
 
 	contains := func(text, part string) bool {
-		tl.spend(containsCost(len(text), len(part)))
+		tl.spend(allocateCost*int64(len(text)+len(part)) + containsCost(len(text), len(part)))
 		return strings.Contains(fold(text), fold(part))
 	}
 	tl.spend(allocateCost * int64(len(text)+len(part)))

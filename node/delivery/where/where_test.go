@@ -236,7 +236,7 @@ func TestCostIsBounded(t *testing.T) {
 	}
 }
 
-// TestLongTextInLargePayload searches as the console does.
+// TestLongTextInLargePayload searches for a plain text in any case.
 func TestLongTextInLargePayload(t *testing.T) {
 	wanted := strings.Repeat("Order 4711, Straße ſ; ", 10)
 	c, padding := compile(t, `payload.matches("(?i)`+wanted+`")`), strings.Repeat("x\xff", 1<<19)

@@ -80,7 +80,7 @@ function askToSkip(name, {skipped, keep}) {
 async function whyNoLetter(path, seq) {
   const error = await get(path, {seq, dead_letter: true}).then(() => null, (error) => error);
   if (!error) throw new Error("the group has changed during the preview: try again");
-  if (error.retry) throw error;
+  if (error.code !== "INVALID" && error.code !== "DENIED") throw error;
   return notice("warn", h("strong", "It can't become a dead letter"), ` ${reasonOf(error)}.`);
 }
 
