@@ -52,8 +52,8 @@ func (f figures) summaryRows() []summaryRow {
 		"failover", leaderKilled, lowerWins(seconds), choraleColumn, syncedColumn, kafkaSyncedColumn)
 	row("[100 publishers] wait for each of their messages, with TLS: messages per second", "single-messages", "3",
 		"publishers", inGoAtFullSpeed+publishRate, higherWins(rounded), choraleColumn, syncedColumn, kafkaSyncedColumn)
-	row("[one publisher] sends a lasting bulk load of 1 KiB of JSON: messages per second", "a-lasting-bulk-load", "3",
-		"lasting", "publish JSON"+publishRate, higherWins(rounded),
+	row("[one publisher] sends 1 KiB of JSON, until Chorale has merged twice, or for 5 s to a peer: messages per second",
+		"a-lasting-bulk-load", "3", "lasting", "publish JSON"+publishRate, higherWins(rounded),
 		choraleColumn, syncedColumn, batchColumn, kafkaSyncedColumn)
 	return rows
 }
