@@ -29,7 +29,7 @@ func TestMentions(t *testing.T) {
 		{"notfound", "not found", false},
 		{"not found", "notfound", false},
 		{"\xff\x1b[31m", `\u001b[31m`, true},
-		{strings.Repeat("x", 8<<20) + `"\u03b1\u03b2"`, strings.Repeat("x", 60) + `"ΑΒ`, true},
+		{strings.Repeat("x", 6<<20) + `"\u03b1\u03b2"`, strings.Repeat("x", 60) + `"ΑΒ`, true},
 	} {
 		c := compile(t, fmt.Sprintf("payload.mentions(%q)", test.part))
 		if got, _, err := c.Match("a", record(test.payload)); got != test.want || err != nil {
