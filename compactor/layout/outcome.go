@@ -53,8 +53,8 @@ func (c Comparison) describeReading() string {
 		return ""
 	}
 
-	text := "Readers hardly need the split, because they decode only the blocks of a store that have their topic. " +
-		"A reader of one topic decodes " + meanWaste["adaptive"] + " of other topics on average"
+	text := "A reader of one topic skips the blocks of a store that lack its topic. " +
+		"It still decodes " + meanWaste["adaptive"] + " of other topics on average"
 	if unsplit, ok := meanWaste["no split"]; ok {
 		text += ", and " + unsplit + " without a split"
 	}

@@ -244,8 +244,8 @@ func checkMessageColumns(names []string, binary string) error {
 	}
 
 	return fmt.Errorf("want the columns topic and payload, but there is only %s. "+
-		"To store each row as a JSON payload, add a template with a column's name, as in --topic 'data/{account}'",
-		list(names))
+		"To store each row as a JSON payload, add a template with a column's name, "+
+		"as in chorale import --topic 'data/{account}'", list(names))
 }
 
 // noteUnusedColumns names the columns of a table that an export doesn't have, or returns "".
