@@ -67,7 +67,7 @@ func (f figures) crowdRow() summaryRow {
 	}{
 		{"slow disk", limitedDisk, []column{choraleColumn, postgresColumn}},
 		{"fast disk, TLS", openForOne.label, []column{choraleColumn, postgresColumn}},
-		{"the same, and connecting", connectingForOne.label, []column{choraleColumn, postgresColumn, poolerColumn}},
+		{"with new TLS connections", connectingForOne.label, []column{choraleColumn, postgresColumn, poolerColumn}},
 	} {
 		cells := f["crowd"].cells(c.label+crowdTime, lowerWins(seconds), c.columns...)
 		ours = append(ours, c.condition+": "+cells[0])
