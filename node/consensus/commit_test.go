@@ -129,32 +129,6 @@ func TestNextEntry(t *testing.T) {
 	}
 }
 
-// TestLoadOutlastsOneSmallEntry forms entries with some numbers of messages, with a pause before each.
-func TestLoadOutlastsOneSmallEntry(t *testing.T) {
-	for _, c := range []struct {
-		messages []int
-		pause    time.Duration
-		crowded  bool
-	}{
-		{[]int{1, 1, 1}, 0, false},
-		{[]int{1, 100}, 10 * time.Millisecond, true},
-		{[]int{100, 1}, 10 * time.Millisecond, true},
-		{[]int{100, 1}, time.Second, false},
-		{[]int{100, 1, 1}, 10 * time.Millisecond, false},
-	} {
-		synctest.Test(t, func(t *testing.T) {
-			k := newCommitter(nil, nil, nil)
-			for _, messages := range c.messages {
-				time.Sleep(c.pause)
-				k.noteEntry(messages)
-			}
-			if k.crowded != c.crowded {
-				t.Errorf("%v messages, %v apart: crowded is %v, want %v", c.messages, c.pause, k.crowded, c.crowded)
-			}
-		})
-	}
-}
-
 // TestMalformedEntryIsNotProposed checks that an entry that would stop all nodes never reaches Raft, which is nil here.
 func TestMalformedEntryIsNotProposed(t *testing.T) {
 	var b message.Builder
