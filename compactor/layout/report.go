@@ -22,8 +22,12 @@ func (c Comparison) WriteTable(w io.Writer) error {
 		fmt.Fprintf(t, "\n%s\n", c.Reading)
 	}
 
-	fmt.Fprintf(t, "\n%s: %d topics, %s. All sizes are before compression.\n",
-		c.Stream, c.Root.Topics, human.DecimalSize(c.Root.Bytes))
+	topics := "topics"
+	if c.Root.Topics == 1 {
+		topics = "topic"
+	}
+	fmt.Fprintf(t, "\n%s: %d %s, %s. All sizes are before compression.\n",
+		c.Stream, c.Root.Topics, topics, human.DecimalSize(c.Root.Bytes))
 	for _, note := range c.Notes {
 		fmt.Fprintln(t, note)
 	}
