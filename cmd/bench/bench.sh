@@ -15,7 +15,7 @@ measure() {
 }
 
 case $name in
-  figures) ## all published figures (90 min; needs what benchmarks.md lists, such as root); ARGS=-write or -small
+  figures) ## all published figures (70 min; needs what benchmarks.md lists, such as root); ARGS=-write or -small
     $GO run -C cmd/bench/compare . figures "$@" ;;
   compare) ## one workload on Chorale and on NATS, PostgreSQL or Kafka (Linux); ARGS='-scenarios publish -rounds 1'
     # This is a separate module, so that Chorale doesn't depend on the other systems.

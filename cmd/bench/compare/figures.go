@@ -25,7 +25,7 @@ import (
 // tables.go as a comparison in a process of its own, so that a crash or a hang costs only that part.
 //
 // The results of a part are saved in bin/figures/COMMIT/PART.json. The tables are made from one such directory, so they
-// can't mix commits. Only -write-alone puts figures of another commit into the pages, and it names that commit there.
+// can't mix commits.
 
 // The files that -write changes, from the root of the repository.
 const (
@@ -61,11 +61,10 @@ func runFigures(args []string) error {
 	names := f.String("parts", strings.Join(partNames(), ","), "measure these parts, and keep the results of the others")
 	small := f.Bool("small", false, "test the command with little data and short loads; the results mean nothing")
 	write := f.Bool("write", false, "write the tables into "+readmePage+" and "+benchmarksPage+", and draw the crowd")
-	writeAlone := f.Bool("write-alone", false, "write only the figures of -parts, and name their commit beside them")
 	show := f.String("show", "", "measure nothing, and use the saved results of this `commit`")
 	_ = f.Parse(args) // it exits after an error
 
-	if *small && (*write || *writeAlone) {
+	if *small && *write {
 		return errors.New("the results of -small must not be published: remove -small or -write")
 	}
 	selected, err := selectParts(*names)
@@ -100,11 +99,8 @@ func runFigures(args []string) error {
 		return errors.Join(failures, err)
 	}
 	fmt.Print(all.markdown())
-	switch {
-	case *write:
+	if *write {
 		return errors.Join(failures, all.publish(repository))
-	case *writeAlone:
-		return errors.Join(failures, all.publishAlone(repository, strings.Split(*names, ",")))
 	}
 	return failures
 }
@@ -282,31 +278,41 @@ func (f figures) markdown() string {
 // publish writes the tables into the pages of a repository, and draws the crowd. It changes nothing unless all parts
 // have succeeded at full scale.
 func (f figures) publish(root string) error {
-	if err := f.checkComplete(partNames()); err != nil {
-		return err
-	}
-	files, err := f.filesToChange(root, partNames())
-	if err != nil {
+	blocks := f.blocks()
+	if err := f.checkComplete(blocks); err != nil {
 		return err
 	}
 
-	blocks := f.blocks()
+	picture, err := drawCrowd(&f["crowd"].Results, limitedReads)
+	if err != nil {
+		return err
+	}
+	files := map[string][]byte{crowdPicture: picture}
+
 	for page, names := range blocksOfPages() {
+		if files[page], err = os.ReadFile(filepath.Join(root, page)); err != nil {
+			return err
+		}
 		for _, name := range names {
-			files[page], err = replaceBlock(files[page], name, blocks[name])
-			if err != nil {
+			if files[page], err = replaceBlock(files[page], name, blocks[name]); err != nil {
 				return fmt.Errorf("%s: %w", page, err)
 			}
 		}
 	}
-	return writeFiles(root, files)
+
+	for name, content := range files {
+		if err := os.WriteFile(filepath.Join(root, name), content, 0o644); err != nil {
+			return err
+		}
+		log.Printf("wrote %s", name)
+	}
+	return nil
 }
 
-// checkComplete fails unless the named parts have succeeded at full scale.
-func (f figures) checkComplete(names []string) error {
-	blocks := f.blocks()
+// checkComplete fails unless all parts have succeeded at full scale.
+func (f figures) checkComplete(blocks map[string]string) error {
 	var incomplete []string
-	for _, name := range names {
+	for _, name := range partNames() {
 		if f[name] == nil || f[name].Failure != "" || strings.Contains(blocks[name], notMeasured) {
 			incomplete = append(incomplete, name)
 		}
@@ -321,33 +327,6 @@ func (f figures) checkComplete(names []string) error {
 	return nil
 }
 
-// filesToChange returns the present text of the pages, by their path. If the crowd is among the named parts, it adds
-// the new picture.
-func (f figures) filesToChange(root string, names []string) (files map[string][]byte, err error) {
-	files = map[string][]byte{}
-	for page := range blocksOfPages() {
-		files[page], err = os.ReadFile(filepath.Join(root, page))
-		if err != nil {
-			return nil, err
-		}
-	}
-
-	if slices.Contains(names, "crowd") {
-		files[crowdPicture], err = drawCrowd(&f["crowd"].Results, limitedReads)
-	}
-	return files, err
-}
-
-func writeFiles(root string, files map[string][]byte) error {
-	for name, content := range files {
-		if err := os.WriteFile(filepath.Join(root, name), content, 0o644); err != nil {
-			return err
-		}
-		log.Printf("wrote %s", name)
-	}
-	return nil
-}
-
 func blocksOfPages() map[string][]string {
 	return map[string][]string{
 		readmePage:     {summaryBlock},
@@ -355,11 +334,9 @@ func blocksOfPages() map[string][]string {
 	}
 }
 
-func beginMarker(name string) string { return "<!-- begin figures: " + name + " -->\n" }
-
 // replaceBlock replaces the text between two HTML comments, which a browser doesn't show.
 func replaceBlock(page []byte, name, block string) ([]byte, error) {
-	begin, end := beginMarker(name), "<!-- end figures: "+name+" -->\n"
+	begin, end := "<!-- begin figures: "+name+" -->\n", "<!-- end figures: "+name+" -->\n"
 	before, rest, _ := strings.Cut(string(page), begin)
 	_, after, found := strings.Cut(rest, end)
 	if !found {

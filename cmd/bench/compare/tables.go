@@ -118,11 +118,8 @@ func (f figures) blocks() map[string]string {
 	return blocks
 }
 
-// allFromOneCommit begins the text of the setup.
-const allFromOneCommit = "All figures are from commit"
-
 func (s setup) String() string {
-	text := fmt.Sprintf(allFromOneCommit+" %s, on one machine with %d cores. "+
+	text := fmt.Sprintf("All figures are from commit %s, on one machine with %d cores. "+
 		"The peers are NATS %s, PostgreSQL %s and Kafka %s.", s.Commit, s.Cores, s.NATS, s.Postgres, s.Kafka)
 	if s.Small {
 		text += " **This is only a test with -small: the figures mean nothing, and the sizes in the titles don't apply.**"
