@@ -43,8 +43,8 @@ type LineError struct {
 
 func (e *LineError) Error() string { return fmt.Sprintf("line %d: %s", e.Number, e.Reason) }
 
-// Lines iterates over a stream. For a malformed line, it yields a *LineError and continues. It stops
-// after any other error.
+// Lines iterates over a stream, without its empty lines. For a malformed line, it yields a *LineError and continues.
+// It stops after any other error.
 func Lines(r io.Reader) iter.Seq2[Line, error] {
 	return func(yield func(Line, error) bool) {
 		text, err := Decompress(r)
@@ -57,12 +57,20 @@ func Lines(r io.Reader) iter.Seq2[Line, error] {
 		in := bufio.NewReaderSize(textfile.Decode(text), MaxLineBytes)
 		for number := uint64(1); ; number++ {
 			line, err := next(in, number)
+			if err == errEmpty {
+				continue
+			}
 			if err == io.EOF || !yield(line, err) || (err != nil && !errors.As(err, new(*LineError))) {
 				return
 			}
 		}
 	}
 }
+
+var (
+	errEmpty = errors.New("empty line")
+	errCR    = errors.New("the lines end with CR alone: save the file with LF or CRLF")
+)
 
 // next returns the next line, or io.EOF after the last one.
 func next(in *bufio.Reader, number uint64) (Line, error) {
@@ -84,7 +92,15 @@ func next(in *bufio.Reader, number uint64) (Line, error) {
 	}
 
 	text := strings.TrimSuffix(strings.TrimSuffix(string(raw), "\n"), "\r")
-	line, reason := parse(strings.TrimPrefix(text, textfile.Mark))
+	text = strings.TrimPrefix(text, textfile.Mark)
+	switch wholeFile := number == 1 && err == io.EOF; {
+	case strings.TrimSpace(text) == "":
+		return Line{}, errEmpty
+	case wholeFile && strings.Contains(text, "\r"): // all other lines would become the payload of the first
+		return Line{}, errCR
+	}
+
+	line, reason := parse(text)
 	if reason != "" {
 		return Line{}, &LineError{number, reason}
 	}

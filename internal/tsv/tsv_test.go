@@ -29,7 +29,7 @@ func lines(in io.Reader) string {
 const sample = "1\ta/b\t5\thello\n" +
 	"2\ta b/ü\t0\t\n" +
 	"x\ta/b\t5\thello\n" +
-	"\n" +
+	"a title\n" +
 	"3\ta//b\t5\thello\n" +
 	"3\ta/b\t-5\thello\n" +
 	"4\ta/b\t5\twith\ttabs"
@@ -55,6 +55,19 @@ func TestCRLF(t *testing.T) {
 	got, want := lines(strings.NewReader(strings.ReplaceAll(sample, "\n", "\r\n"))), lines(strings.NewReader(sample))
 	if got != want {
 		t.Errorf("got %s\nwant %s", got, want)
+	}
+}
+
+func TestEmptyLinesAndCR(t *testing.T) {
+	for text, want := range map[string]string{
+		"\n1\ta\t5\tx\r\n\r\n\t\t\t\n2\tb\t5\ty\n\n": "2 1 \"a\" 5 \"x\"\n5 2 \"b\" 5 \"y\"\n",
+		"1\ta\t5\tx\r2\tb\t5\ty\r":                   errCR.Error() + "\n",
+		"1\ta\t5\tx\r":                               "1 1 \"a\" 5 \"x\"\n",
+		"1\ta\t5\tx\ry\n2\tb\t5\tx\ry":               "1 1 \"a\" 5 \"x\\ry\"\n2 2 \"b\" 5 \"x\\ry\"\n",
+	} {
+		if got := lines(strings.NewReader(text)); got != want {
+			t.Errorf("%q: got %q, want %q", text, got, want)
+		}
 	}
 }
 
