@@ -209,8 +209,8 @@ func (p *splitCmd) ofMessages(
 	storesNote := "Chorale's split has as many data files (stores) as a real node would make. --stores sets the number."
 	if p.stores > 0 {
 		settings.StoreBytes = 1 // so that only the number of stores limits the split
-		settings.MaxStores = p.stores
-		storesNote = fmt.Sprintf("Chorale's split has at most %d data files (stores). "+
+		settings.MaxStores, h.Forced = p.stores, true
+		storesNote = fmt.Sprintf("Chorale's algorithm was told to make at most %d data files (stores). "+
 			"A real node would choose by data size.", p.stores)
 	}
 	h.Notes = append(h.Notes, "All messages were written to real files, and merged into one sorted run.", storesNote)
@@ -248,7 +248,7 @@ func (p *splitCmd) ofNode(ctx context.Context) (comparison layout.Comparison, er
 	}
 	defer c.Close()
 
-	h := layout.History{Name: "The cluster", MaxReaders: liveReaders}
+	h := layout.History{Name: "All messages ever published, including expired ones", MaxReaders: liveReaders}
 	for t, err := range c.Topics(ctx) {
 		if err != nil {
 			return comparison, err
@@ -294,7 +294,7 @@ func newestCuts(ranges []*api.ExplainPart) (cuts []string, note string) {
 		return cuts, fmt.Sprintf("Chorale's split is the node's split of the seqs %d to %d, applied to all messages.",
 			r.FirstSeq, r.LastSeq)
 	}
-	return nil, "Readers use no compacted files yet, so Chorale's split is shown as one data file (store)."
+	return nil, "Readers use no compacted files, so Chorale's split is shown as one data file (store)."
 }
 
 // partsInFiles explains a subscription, without the parts that it reads from memory.

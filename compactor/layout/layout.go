@@ -21,6 +21,8 @@ type History struct {
 	Notes   []string // sentences that say where the data is from
 	Volumes []Volume
 	Cuts    []string // of the adaptive split: the first topic of each store but the first
+	// Forced says that the user has chosen the number of stores, so a node might make another.
+	Forced bool
 
 	// Explain is for files with the adaptive split. ExplainUnsplit is for one store with all topics. Both may be nil.
 	Explain, ExplainUnsplit Explain
@@ -124,9 +126,12 @@ func Compare(ctx context.Context, h History) (Comparison, error) {
 	}
 
 	c := Comparison{Stream: h.Name, Notes: h.Notes, Readers: len(readers), Stores: adaptive.stores}
-	own := adaptive.outcome("adaptive, as in Chorale")
+	own, subject := adaptive.outcome("adaptive, as in Chorale"), "Chorale's split"
+	if h.Forced {
+		own.Split, subject = "adaptive, with a given number of stores", "An adaptive split"
+	}
 	unsplit := newSplit(h.Volumes, nil).outcome("none")
-	c.Result = describeResult(own, unsplit)
+	c.Result = describeResult(subject, own, unsplit)
 	c.Outcomes = []Outcome{own, unsplit, fixed.outcome("by three levels")}
 	if countsDiffer {
 		c.Outcomes = append(c.Outcomes, equal.outcome("adaptive, with up to as many stores as three levels"))

@@ -32,13 +32,14 @@ func (s split) outcome(description string) Outcome {
 	return Outcome{Split: description, Stores: len(s.stores), Rewritten: uint64(sum / float64(len(s.volumes)))}
 }
 
-// describeResult compares Chorale's split with none, in one sentence.
-func describeResult(own, unsplit Outcome) string {
+// describeResult compares the adaptive split with none, in one sentence that begins with the subject.
+func describeResult(subject string, own, unsplit Outcome) string {
 	if own.Stores == 1 {
-		return "Chorale's split has only one data file (store) for these messages, so it saves nothing."
+		return subject + " has only one data file (store) for these messages, so it saves nothing."
 	}
-	return fmt.Sprintf("With Chorale's split into %d data files (stores), erasing one topic rewrites %s on average, "+
-		"instead of %s with no split.", own.Stores, human.DecimalSize(own.Rewritten), human.DecimalSize(unsplit.Rewritten))
+	return fmt.Sprintf("%s into %d data files (stores) lets the erasure of one topic rewrite %s on average, "+
+		"instead of %s with no split.",
+		subject, own.Stores, human.DecimalSize(own.Rewritten), human.DecimalSize(unsplit.Rewritten))
 }
 
 // describeReading says what Chorale's readers waste. It returns "" if no blocks were measured.

@@ -93,7 +93,7 @@ func TestReportSaysOnlyWhatWasMeasured(t *testing.T) {
 		must.OK(t, c.WriteTable(&text))
 
 		result, rest, _ := strings.Cut(text.String(), "\n")
-		if !strings.HasSuffix(result, "rewrites 30 B on average, instead of 660 B with no split.") {
+		if !strings.HasSuffix(result, "rewrite 30 B on average, instead of 660 B with no split.") {
 			t.Errorf("the report begins with %q", result)
 		}
 		if !strings.Contains(rest, test.want) || strings.Contains(rest, "blocks") != (test.want != "") {

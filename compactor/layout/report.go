@@ -9,7 +9,7 @@ import (
 )
 
 // WriteTable writes the text that `chorale split` prints: the result, a row for each split, and then the stores of
-// Chorale's split.
+// the adaptive split.
 func (c Comparison) WriteTable(w io.Writer) error {
 	t := tabwriter.NewWriter(w, 0, 0, 2, ' ', 0)
 	fmt.Fprintln(t, c.Result)
@@ -32,7 +32,7 @@ func (c Comparison) WriteTable(w io.Writer) error {
 		fmt.Fprintln(t, note)
 	}
 
-	fmt.Fprintln(t, "\nStores of Chorale's split\nsize\ttopics\tfirst topic")
+	fmt.Fprintln(t, "\nStores of the adaptive split\nsize\ttopics\tfirst topic")
 	for _, s := range c.Stores {
 		fmt.Fprintf(t, "%s\t%d\t%s\n", human.DecimalSize(s.Bytes), s.Topics, s.FirstTopic)
 	}

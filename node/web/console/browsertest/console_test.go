@@ -195,9 +195,9 @@ func (v visit) useCharts() {
 }
 
 func (v visit) useSplits() {
-	v.see("h1", "Chorale's split into 2 data files...instead of")
-	v.see(".outcomes", "Adaptive, as in Chorale 2...None 1...By three levels 3")
-	v.see(".pair", "Chorale's adaptive split: 2 stores...by three levels: 3 stores")
+	v.see("h1", "An adaptive split into 2 data files...instead of")
+	v.see(".outcomes", "Adaptive, with a given number of stores 2...None 1...By three levels 3")
+	v.see(".pair", "Adaptive split: 2 stores...by three levels: 3 stores")
 	v.audit("split")
 
 	v.setView(390, "light")

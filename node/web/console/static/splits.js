@@ -20,7 +20,7 @@ const hues = [245, 85, 15, 160, 305, 55, 200, 125];
 const splits = [
   {
     key: "adaptive",
-    title: "Chorale's adaptive split",
+    title: "Adaptive split",
     about: "A busy topic gets its own store, and quiet neighbours share one."
   },
   {
@@ -54,7 +54,7 @@ export function showSplitsPage({result, outcomes, reading, stream, notes = [], a
 const zoomTo = (path) => ({href: `#${new URLSearchParams({subtree: path})}`});
 const zoomedPath = () => new URLSearchParams(location.hash.slice(1)).get("subtree") ?? "";
 
-// outcomesCard shows a row for each split. The first is Chorale's.
+// outcomesCard shows a row for each split. The first is the adaptive one.
 function outcomesCard(outcomes, reading) {
   const most = Math.max(...outcomes.map((o) => o.mean_rewritten_bytes), 1);
   const rewritten = (o) => [meter(o.mean_rewritten_bytes / most), " ", decimalBytes(o.mean_rewritten_bytes)];
@@ -205,5 +205,5 @@ function storesCard(stores) {
     {title: "Size", kind: "number", cell: (s) => decimalBytes(s.bytes)},
   ];
   const numbered = stores.map((store, i) => ({...store, number: i + 1}));
-  return h("details.card", h("summary", "The stores of Chorale's split"), table(columns, numbered));
+  return h("details.card", h("summary", "The stores of the adaptive split"), table(columns, numbered));
 }
