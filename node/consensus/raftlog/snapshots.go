@@ -75,8 +75,9 @@ func (s *Store) setNewest(p position) error {
 	return nil
 }
 
-const damageAdvice = "If files were moved, put them back. Otherwise, if the cluster has a leader, run chorale reset " +
-	"on the data directory, and restart the node. If no majority can start, see chorale status"
+const damageAdvice = "If files were moved, put them back, and if any were added, take them out. " +
+	"Otherwise, if the cluster has a leader, run chorale reset on the data directory, and restart the node. " +
+	"If no majority can start, see chorale status"
 
 // IsDamage reports whether an error means that Raft's files have wrong contents, or that some are missing.
 func IsDamage(err error) bool {
