@@ -290,14 +290,17 @@ func (f figures) publish(root string) error {
 	files := map[string][]byte{crowdPicture: picture}
 
 	for page, names := range blocksOfPages() {
-		if files[page], err = os.ReadFile(filepath.Join(root, page)); err != nil {
+		text, err := os.ReadFile(filepath.Join(root, page))
+		if err != nil {
 			return err
 		}
 		for _, name := range names {
-			if files[page], err = replaceBlock(files[page], name, blocks[name]); err != nil {
+			text, err = replaceBlock(text, name, blocks[name])
+			if err != nil {
 				return fmt.Errorf("%s: %w", page, err)
 			}
 		}
+		files[page] = text
 	}
 
 	for name, content := range files {
