@@ -13,10 +13,10 @@ import (
 
 // This file has two functions that find a message by what a person has seen of it, as in the console's search.
 //
-// A viewer shows the payload {"city":"K\u00f6ln"} as "city": "Köln", and payload.mentions finds it by that text.
+// A person looks for the payload {"city":"K\u00f6ln"} as "city": "Köln", and payload.mentions finds it by that text.
 // A regular expression that allows for all such spellings would exceed maxPatternBytes with a few words of Greek.
 //
-// A viewer also lists each value of a repeated header, but the map "headers" has only the last. headers.includes
+// A viewer lists each value of a repeated header, but the map "headers" has only the last. headers.includes
 // looks at all.
 
 const mentionsFunction, includesFunction = "mentions", "includes"
@@ -37,7 +37,7 @@ func (tl *tally) implementShown(step interpreter.InterpretableV2) (interpreter.I
 	return step, nil
 }
 
-// mentions reports whether a text contains a part, whatever their case, JSON escapes and layout.
+// mentions reports whether a text contains a part, whatever their case, layout and optional JSON escapes.
 func (tl *tally) mentions(args ...ref.Val) ref.Val {
 	text, isText := args[0].(types.String)
 	part, isPart := args[1].(types.String)
