@@ -12,7 +12,8 @@ packages() { sed 's/\.test .*//'; }
 cacheable=$(echo "$tests" | grep -vE " $launchers " | packages)
 launching=$(echo "$tests" | grep -E " $launchers " | packages)
 
+# cmd/chorale is named first because it takes longest, and mostly waits. The others run meanwhile.
 code=0
 $GO test "$@" -short $cacheable || code=$?
-$GO test "$@" -short -count=1 $launching || code=$?
+$GO test "$@" -short -count=1 ./cmd/chorale $launching || code=$?
 exit $code
