@@ -49,7 +49,7 @@ var parts = []part{
 		small: "-for 300ms",
 	},
 	{
-		name: "recover", takes: 11 * time.Minute, table: recoverTable,
+		name: "recover", takes: 15 * time.Minute, table: recoverTable,
 		args: "-scenarios recover -systems chorale,js,js-streams,kafka,kafka-subtrees -only recover " +
 			"-messages 3000000 -for 6s -jvm-warm-up 15s -rounds 3",
 		small: "-messages 50000 -for 300ms -jvm-warm-up 500ms",
