@@ -20,7 +20,7 @@ import (
 //	make suite NAME=console ARGS='-run Pictures -pictures ../../../../docs/img'
 //
 // TestConsumers takes the picture of a group if it gets the same flag. split.png is the page of
-// "chorale split --article", taken with "chromium --headless --hide-scrollbars --window-size=1200,873 --screenshot".
+// "chorale split --article", taken with "chromium --headless --hide-scrollbars --window-size=1200,848 --screenshot".
 func TestPictures(t *testing.T) {
 	if *pictures == "" {
 		t.Skip("needs -pictures")
