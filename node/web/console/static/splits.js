@@ -18,11 +18,7 @@ const hues = [245, 85, 15, 160, 305, 55, 200, 125];
 
 // The splits that get a chart. Each key is a field of a cell.
 const splits = [
-  {
-    key: "adaptive",
-    title: "Adaptive split",
-    about: "A busy topic gets its own store, and quiet neighbours share one."
-  },
+  {key: "adaptive", title: "Adaptive split", about: "A busy topic gets its own store, and quiet neighbours share one."},
   {
     key: "three_levels",
     title: "For comparison, by three levels",
