@@ -47,13 +47,11 @@ type Node struct {
 // Solo starts a node with the ID "solo". If bootstrap is true, it forms a cluster of one and waits until that is ready.
 func Solo(t testing.TB, bootstrap bool) *Node {
 	t.Helper()
-	_, transport := raft.NewInmemTransport("solo")
-	if !bootstrap {
-		return Start(t, transport, NoPeers{})
+	if bootstrap {
+		return startSolo(t, variant{})
 	}
-	n := Start(t, transport, NoPeers{}, raft.Server{ID: "solo", Address: "solo"})
-	n.Until("it is ready", func() bool { return n.Readiness().Ready() })
-	return n
+	_, transport := raft.NewInmemTransport("solo")
+	return Start(t, transport, NoPeers{})
 }
 
 // Start starts a node whose ID is the address of its transport. If there are servers, it bootstraps
@@ -99,7 +97,9 @@ func startSolo(t testing.TB, v variant) *Node {
 	t.Helper()
 	_, transport := raft.NewInmemTransport("solo")
 	n := start(t, transport, NoPeers{}, v, raft.Server{ID: "solo", Address: "solo"})
-	n.Until("it is ready", func() bool { return n.Readiness().Ready() })
+
+	// A new leader is ready a moment before it takes commands. The service waits for that, but AsLeader doesn't.
+	n.Until("it is ready, and leads", func() bool { return n.Readiness().Ready() && n.Raft().CheckLeader() == nil })
 	return n
 }
 
