@@ -53,8 +53,9 @@ clean: ## remove build output and cached test results
 TEST_FLAGS := -vet=off -p 3 -timeout 20m
 TEST       := $(GO) test -count=1 $(TEST_FLAGS)
 
+# Package installed explains TEST_RUN. cmd/chorale comes first because it always runs, and mostly waits.
 test: ## run the quick tests, with three simulated histories and a failover of real processes; ARGS=-count=1 uses no cache
-	@jepsen/quick.sh $(TEST_FLAGS) $(ARGS)
+	@TEST_RUN="$$(date) $$$$" $(GO) test $(TEST_FLAGS) $(ARGS) -short ./cmd/chorale ./...
 	@printf '%s\n' '' \
 	  'The quick tests have passed, with three simulated histories and a failover of real processes.' \
 	  'A package also prints "ok" if it has skipped all its tests. These are left to make test-all:' \

@@ -1,5 +1,7 @@
 // Package installed is for tests that need other programs. Such a test skips itself if its program is missing, unless
 // the variable REQUIRE_PROGRAMS is set. Then it fails. CI sets the variable, so that no test drops out unnoticed.
+//
+// make test never takes the result of such a test from Go's cache, which can't see what the program reads.
 package installed
 
 import (
@@ -16,6 +18,8 @@ func Required() bool { return os.Getenv("REQUIRE_PROGRAMS") != "" }
 // Require ends the test if err, the result of looking for a program, isn't nil.
 func Require(t testing.TB, program string, err error) {
 	t.Helper()
+	_ = os.Getenv("TEST_RUN") // the cache notes each variable that a test reads, and make test always changes this one
+
 	switch {
 	case err == nil:
 	case Required():

@@ -8,6 +8,7 @@ import (
 	"testing"
 	"time"
 
+	"chorale/internal/installed"
 	"chorale/internal/must"
 	"chorale/jepsen/procs"
 )
@@ -72,6 +73,7 @@ func Start(t testing.TB, o Options) *procs.Cluster {
 // main module.
 func Build(t testing.TB) string {
 	t.Helper()
+	installed.Program(t, "go")
 	binary := filepath.Join(t.TempDir(), "chorale")
 	must.OK(t, procs.Build(binary, ""))
 	return binary
