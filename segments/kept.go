@@ -1,7 +1,9 @@
 package segments
 
 import (
+	"cmp"
 	"io"
+	"slices"
 
 	"chorale/segments/format"
 )
@@ -123,7 +125,9 @@ func (c *keptCount) share() (float64, error) {
 		}
 	}
 
-	// Divide the mixed blocks into groups of neighbours. The block with the middle byte of each group is its sample.
+	// Divide the mixed blocks into groups of similar ones. The block with the middle byte of each group is its sample.
+	// In the file, old and new blocks take turns, so samples at equal distances there could all be old.
+	slices.SortStableFunc(mixed, func(a, b countedBlock) int { return cmp.Compare(a.likelyShare(), b.likelyShare()) })
 	for len(mixed) > 0 {
 		group, groupBytes := takeBlocks(mixed, allBytes/samplesPerFile)
 		firstHalf, _ := takeBlocks(group, groupBytes/2)
