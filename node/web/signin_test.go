@@ -81,6 +81,8 @@ func TestSessionCookie(t *testing.T) {
 	s.want("DELETE /v1/session", "204...Max-Age=0", cookie, "Authorization: Bearer "+secret)
 	s.want("GET /v1/session", "401...has ended", cookie)
 	s.want("DELETE /v1/session", "204", cookie)
+	s.want(`POST /v1/session {"token":""}`, "400...no usable token")
+	s.want(`POST /v1/session {"token":"a","other":1}`, "400...no usable token")
 	s.want(`POST /v1/session {"token":"ä"}`, "400...characters that no token has")
 	s.want("GET /v1/login", `200..."issuer":""`)
 	s.want(`POST /v1/login {"redirect_uri":"https://a.example/"}`, "404...--oidc-issuer")

@@ -22,6 +22,7 @@ func TestMentions(t *testing.T) {
 		{`"K\u00F6ln"`, `k\u00f6ln`, true},
 		{`"K\u00f6ln"`, `f6ln`, true},
 		{`"K\u00f6ln"`, `Koln`, false},
+		{`C:\users\bob`, `C:\uxxxx\bob`, false},
 		{`"K\\u00f6ln"`, `Köln`, false},
 		{`"\ud83d\ude00 \u003cb\u003e a\/b"`, `😀 <b> a/b`, true},
 		{`"\ud83d\u0041 \uzzzz \u00`, `a \uzzzz \u00`, true},
