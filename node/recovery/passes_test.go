@@ -103,8 +103,9 @@ func TestGroupDecodesThreeTimesWhatItDelivers(t *testing.T) {
 }
 
 // These clients have work for minutes in their buffers, so most long waits of their slots cost them nothing.
+// The order of goroutines lets the result vary from 6 to 9. It is 27 or more if each long wait gets the allowance.
 func TestAllowanceIsOnlyForIdleSlots(t *testing.T) {
-	unequalMembers().withLongBursts().run(t).checkDecoded(t, 8)
+	unequalMembers().withLongBursts().run(t).checkDecoded(t, 14)
 }
 
 // However many groups want more passes, they share one allowance.
