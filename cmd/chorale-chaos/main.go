@@ -59,7 +59,8 @@ func (w stopOnError) Write(b []byte) (int, error) {
 func run(args []string, out, errs io.Writer) exitCode {
 	ctx, release := signal.NotifyContext(context.Background(), netns.StopSignals()...)
 	defer release()
-	context.AfterFunc(ctx, func() { signal.Reset(os.Interrupt) })
+	cancelReset := context.AfterFunc(ctx, func() { signal.Reset(os.Interrupt) })
+	defer cancelReset()
 
 	// SIGPIPE must not kill the process. It can't stop the run either, because each broken connection raises it, too.
 	signal.Notify(make(chan os.Signal, 1), syscall.SIGPIPE)
